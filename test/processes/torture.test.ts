@@ -80,7 +80,7 @@ describe('real processes', function () {
 
   for (const [fault, size, bug, symptom] of [
     ['zone-lost', 6, 'first-layout-ignores-zones', /every group is in all zones/],
-    ['old-copy', 3, 'peer-stamps-not-stored', /was lost|Expected version|linearizable|serializable|committed/],
+    ['old-copy', 3, 'peer-stamps-not-stored', /elected a leader with the vote of an old copy/],
     ['clone', 3, 'clone-seeks-no-original', /ID_IN_USE/],
   ] as const)
     thoroughIt(`the fault ${fault} exposes the injected bug ${bug}`, async () => {

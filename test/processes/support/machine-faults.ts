@@ -100,8 +100,9 @@ export const machineFaults = {
       const isRecognized = async () =>
         (await victim.status()).failedReplicas?.some(({ isOldCopy }) => isOldCopy) === true
       const isElected = async () => (await cluster.leaders()).has(group)
-      // If the two elect a leader instead, the round goes on, and its history shows the loss.
       await until(async () => (await isRecognized()) || isElected(), 'the old copy is recognized', undefined, pollMs)
+      // Later, the diverged replicas may only stall, and a timeout would not name the cause.
+      if (await isElected()) throw new Error(`Group ${group} has elected a leader with the vote of an old copy`)
       await Promise.all(cluster.nodes.filter(({ running }) => !running).map((node) => node.start()))
     },
   },
