@@ -19,7 +19,7 @@ import type { TaskContext } from './job.js'
  * - `misread`: a helper of `map` looks for a field on the record. `content`: the job then reads that record's value.
  * - `no return`: `reduce` can have no output. `key list`: it takes its key for a list.
  * - `has id`, `no id`: `map` reads `value._id`, which a record has, or lacks.
- * - `rereduce`: the job takes its context for that flag of CouchDB.
+ * - `rereduce`: the job takes its third argument for that flag of CouchDB. The example is its truth value.
  */
 export type Finding =
   | 'NaN'
@@ -64,7 +64,9 @@ const joinProblems = {
     `has matched records by the key ${key}: if that stands for a missing value, return null, which matches nothing`,
 }
 
-export const keyListMistake = 'reduce gets one key, and not a list of keys: count with values.length'
+export const keyListMistake =
+  'reduce gets one key, and not a list of keys: write reduce(key, values), and count with values.length'
+const idMistake = `No value has the field "_id": use the record's key`
 
 const separator = '\u0001'
 export const maxListedColumns = 50
@@ -118,7 +120,7 @@ export class ColumnFindings {
     for (const found of this.#columns.values()) {
       if ('no return' in found) return 'reduce returns nothing for any key: add `return`'
       if ('key list' in found) return keyListMistake
-      if ('no id' in found && !('has id' in found)) return `No value has the field "_id": use the record's key`
+      if (found['no id'] === 'needed' && !('has id' in found)) return idMistake
       if ('misread' in found && !('content' in found))
         return `map looks for "${found.misread}" on the record, and never for a field of the record's value: write map({ key, value }, { emit })`
     }
@@ -134,7 +136,8 @@ export class ColumnFindings {
         if (finding === 'NaN')
           return `Results of the job ${name} contain NaN or Infinity, which is stored as null: see key ${example}`
         if (finding === 'rereduce')
-          return `In the job ${name}, \`rereduce\` is a context, and so always true: reduce gets one key and all of its values`
+          return `In the job ${name}, \`rereduce\` is ${example}, but reduce always gets one key and all of its values: remove that parameter, and keep the branch that fits the values`
+        if (finding === 'no id' && example !== 'needed' && !('has id' in found)) return idMistake
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
         if (finding === 'null side' && 'self join' in found) return []

@@ -249,6 +249,7 @@ export function defineJob<
     reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')
   for (const required of ['map', 'reduce'] as const)
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
+  if (!Object.hasOwn(definition, 'map')) reject('map is inherited, as in a class: pass a plain object')
   if (types.isGeneratorFunction(definition.map))
     reject('map is a generator: use a normal function that calls emit for each pair')
   for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields', 'reads', 'writes'] as const) {

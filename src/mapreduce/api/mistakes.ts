@@ -1,15 +1,16 @@
 /**
  * Detects mistakes in a job that JavaScript turns into `undefined`, `null` or `{}`, so that the job would succeed and
- * replace good data. Most are habits from MongoDB and CouchDB.
+ * replace good data. Most are habits from MongoDB and CouchDB. Those of `reduce` are in reduce-mistakes.ts.
  *
  * Invariant: a check fails only code that cannot do what it says. An empty result alone is no mistake.
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { type Finding, keyListMistake, report } from './column-findings.js'
+import { type Finding, report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
 import { sidesOf } from './join.js'
+import { aliasesOf, codeOf, isGuarded, parametersOf } from './source-text.js'
 
 const original = Symbol('original job')
 
@@ -55,17 +56,21 @@ export function watchingFields<Target extends object>(
 
 /** Throws if the job looks for the field nowhere else. Returns a warning if it may, as in `record.id ?? record.value.id`. */
 export function checkMisread(job: AnyJob, context: TaskContext, misread: InputRecord, field: string): string {
+  const remedy = sidesOf(job) ? 'write ({ key, value }) => …' : advice
   const message = Object.hasOwn(misread.value as object, field)
-    ? `"${field}" is a field of the record's value: ${advice}, and read it from value`
-    : `"${field}" is the record's ${counterparts[field]}: ${advice}`
-  const code = String(sidesOf(job) ?? unwrap(job).map)
+    ? `"${field}" is a field of the record's value: ${remedy}, and read it from value`
+    : `"${field}" is the record's ${counterparts[field]}: ${remedy}`
+  const code = codeOf(sidesOf(job) ?? unwrap(job).map)
   const name = `${field.replace(/\W/g, '.')}(?![\\w$])`
   const count = (pattern: string): number => code.match(new RegExp(pattern, 'g'))?.length ?? 0
-  const hasDefault = count(`${name}\\s*(?:(?:\\?\\?|\\|\\|)?=[^=]|(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?\\s)`) > 0
+  const hasDefault =
+    count(`${name}\\s*(?:(?:\\?\\?|\\|\\|)?=[^=]|(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?[^.?]|\\) !== null)`) > 0
   const reads = count(`[.{,'"]\\s*${name}`)
   const [record = 'this'] = parametersOf(code)
   // The parameter itself is the only use of the record as a whole.
-  const isOnlyOnRecord = count(`\\b(?:${record}|this)\\.${name}`) === reads && count(`\\b${record}\\b(?!\\.)`) === 1
+  const isOnlyOnRecord =
+    count(`\\b(?:${record}|this)\\.${name}`) === reads &&
+    count(`\\b${record}\\b(?!\\.)`) === (record === 'this' ? 0 : 1)
   if (reads === 0 && !content.test(code)) {
     // The code of a helper function is out of sight, so its behaviour decides.
     report(context, 'misread', job.name, field)
@@ -93,125 +98,18 @@ function onContentRead(record: InputRecord, listener: () => void): void {
  * record's value. One record is enough, because only the code decides.
  */
 export function checkInspection(job: AnyJob, sample: InputRecord): void {
-  const code = String(unwrap(job).map)
+  const code = codeOf(unwrap(job).map)
   if (content.test(code) || !hasDocument(sample)) return
   const [record = 'this'] = parametersOf(code)
   const either = `\\b(?:${record}|this)\\b`
   const inspection = `(?:(?:['"]|\\bfor\\s*\\([\\w\\s]+)\\s*\\bin\\s+|(?:Object\\.(?:keys|values|entries|hasOwn)|hasOwnProperty\\.call)\\()${either}(?=\\s*(?:[),&|]|\\?\\s))|${either}\\.hasOwnProperty`
-  const body = code.slice(code.indexOf(')')).replace(/\/\*[\s\S]*?\*\/|(?<!:)\/\/.*/g, '')
+  const body = code.slice(code.indexOf(')'))
   const rest = body.replace(new RegExp(inspection, 'g'), '')
   const testsField = Object.keys(sample.value).some((name) => !(name in sample) && body.split(/['"]/).includes(name))
   const isPassedOn = new RegExp(`${either}(?![.[])`).test(rest)
   const isOnlyLogged = /\bconsole\./.test(body) && !testsField
   if (rest === body || isPassedOn || isOnlyLogged || /['"](?:source|key|offset)['"]/.test(body)) return
   throw new InvalidArgumentError(`map looks on the record for a field of the record's value: ${advice}`, 'INVALID_JOB')
-}
-
-/** Returns the names of a function's parameters, up to the first one that is not a plain name. */
-export function parametersOf(code: string): string[] {
-  return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
-}
-
-/** A function that gets the third argument of `reduce`. */
-export interface Receiver {
-  readonly code: string
-  /** The source without the mentions that only pass the argument to other receivers. */
-  readonly unfollowed: string
-}
-
-/** How to call a job's `reduce`. */
-interface ReduceCall<Context> {
-  /** The third argument. */
-  readonly context: Context
-  /** Converts or checks the values of a key. */
-  readonly prepare?: ((values: Iterable<unknown>) => Iterable<unknown>) | undefined
-}
-
-/**
- * In CouchDB, the third argument of `reduce` says whether the values are partial results, which they are only with
- * `combine`. A context would always count as true.
- */
-export function reduceCallOf<Context extends TaskContext>(
-  job: AnyJob,
-  context: Context,
-  receivers: readonly Receiver[],
-): ReduceCall<Context> {
-  const own = String(unwrap(job).reduce)
-  const code = receivers.find((each) => habitsOf(each.code).isFlag)?.code ?? own
-  const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
-  const { isFlag, isList, hasKeys, mayNeedList } = habitsOf(code)
-  if (!isFlag && isList && hasKeys) report(context, 'key list', job.name)
-  if (!isFlag) return { context, prepare }
-  const isAlsoContext =
-    code !== own && receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
-  if (job.combine === undefined && !mayNeedList && !isAlsoContext) return { context: false as never, prepare }
-  report(context, 'rereduce', job.name)
-  const mistake = isList ? keyListMistake : yieldsCount.test(code) ? trueFlagMistake : undefined
-  return { context, prepare: mistake && job.combine === undefined ? requireOnes(mistake) : prepare }
-}
-
-const trueFlagMistake = 'reduce takes its context for `rereduce`, and so never counts: remove the flag, or pass false'
-
-/** Matches a length that is the result in one branch. Other branches may agree, which only deserves a warning. */
-const yieldsCount = /(?:\breturn|[?:](?<![{,]\s*\w+:))\s*(?:[\w.[\]]|\([^()]*\))+\.length\s*(?:[;:})\n]|$)/
-
-/** Whether a function mentions its third argument, by name or by position, or a member of the context. */
-function mayUse(code: string, context: object): boolean {
-  const [, , third] = parametersOf(code)
-  if (third !== undefined) return code.split(new RegExp(`\\b${third}\\b`)).length > 2
-  return new RegExp(`\\[2\\]|\\.at\\(|,[^,]*,[^,]*\\]\\s*=[^=]|[.{,]\\s*(?:${Object.keys(context).join('|')})\\b`).test(
-    code,
-  )
-}
-
-/** Whether a function only tests its third parameter, and whether it takes its first for a list of keys. */
-function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNeedList', boolean> {
-  const [first, , third] = parametersOf(code)
-  const body = code.slice(code.indexOf(')') + 1)
-  const rest = third
-    ? body.replace(
-        new RegExp(
-          `\\bif\\s*\\(${third === 'rereduce' ? '!?' : ''}${third}\\)|(?<!\\bin\\s+)\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`,
-          'g',
-        ),
-        '',
-      )
-    : body
-  // Under any other name, every further mention may be a use of the context.
-  const use =
-    third === 'rereduce' ? /\brereduce\??\.\w|\}\s*=\s*rereduce/ : new RegExp(`\\b(?:${third}|arguments|throw)\\b`)
-  const isFlag = (rest !== body || (third === 'rereduce' && body.includes(third))) && !use.test(rest)
-  const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(body)
-  const isList = mentionsKey('(?:\\.length|\\[\\w+\\]\\[)') && !mentionsKey('\\s*=[^=]')
-  // The branch for false may need a list of keys, also in a helper that gets the flag.
-  const mayNeedList = isList || (first === 'keys' && mentionsKey('[.[]')) || (rest === body && mentionsKey(''))
-  return { isFlag, isList, hasKeys: first === 'keys', mayNeedList }
-}
-
-const countsOne = (value: unknown): boolean =>
-  typeof value === 'object' && value !== null ? Object.values(value).some(countsOne) : Number(value) === 1
-
-/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only for values like 1 or `{ n: 1 }`. */
-const requireOnes =
-  (mistake: string) =>
-  (values: Iterable<unknown>): unknown[] => {
-    const all = [...values]
-    if (!all.every(countsOne)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
-    return all
-  }
-
-/** Whether `reduce` tests if its values are like an array, or copies their properties. That needs a real array. */
-function needsArray(code: string): boolean {
-  const [, values] = parametersOf(code)
-  if (values === undefined || new RegExp(`\\b${values}\\.next\\b`).test(code)) return false
-  const member = `\\b${values}\\.(?:length|map|slice|forEach|reduce|filter)\\b`
-  const tests = [
-    `${member}\\s*(?:[=!]==?\\s*(?:undefined|null|void)|\\?[^.?])`,
-    `(?:typeof\\s+|!)${member}`,
-    `['"]length['"]\\s*in ${values}\\b`,
-    `(?:isArray\\w*|structuredClone|Object\\.(?:keys|values|entries))\\(${values}\\)`,
-  ]
-  return new RegExp(tests.join('|')).test(code)
 }
 
 /** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
@@ -221,41 +119,40 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
   const isPair = (item: unknown) =>
     Array.isArray(item) ? item.length === 2 : Object.keys(item ?? 0).join() === 'key,value'
   const hasPairs = isPair(result) || (Array.isArray(result) && isPair(result[0]))
-  if (hasPairs && !/emit|arguments|\.\.\.\w+\)|native code/.test(String(map)))
+  if (hasPairs && !/emit|arguments|\.\.\.\w+\)|native code/.test(codeOf(map)))
     throw new InvalidArgumentError(
       'the result of map is ignored: write map(record, { emit }), and call emit',
       'INVALID_JOB',
     )
 }
 
-/** Call it if `reduce` has had keys, and no output. Reports if its code could never have any. */
-export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
-  const code = String(unwrap(job).reduce)
-  const isBlockWithoutContext = /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*)?\)\s*(?:=>\s*)?\{/.test(code)
-  if (isBlockWithoutContext && !/\b(?:arguments|native code)\b/.test(code) && !/\breturn\b/.test(ownStatementsOf(code)))
-    report(context, 'no return', job.name)
-}
-
-/** Returns a function's body without the bodies of the functions in it. Braces in a string keep it whole. */
-function ownStatementsOf(code: string): string {
-  let body = code.slice(code.indexOf('{') + 1, -1)
-  for (let before = ''; before !== body; ) {
-    before = body
-    body = body.replace(/(=>|\bfunction[\w\s]*\([^()]*\))?\s*\{([^{}]*)\}/g, (_, head, inner) =>
-      head ? '' : ` ${inner} `,
-    )
-  }
-  return /[{}]/.test(body) ? code : body
+/**
+ * Returns whether the result needs the `_id` of values, or `map` only emits it, which does no harm to a count. Returns
+ * nothing if the code allows for its absence.
+ */
+function useOfId(job: AnyJob): 'needed' | 'emitted' | undefined {
+  const code = codeOf(sidesOf(job) ?? unwrap(job).map)
+  const field = `\\b(?:${aliasesOf(code, 'value').join('|')})\\._id\\b`
+  const declaration = new RegExp(`\\b(?:const|let|var) (\\w+)\\s*=\\s*(?:\\w+\\.)?${field}\\s*[;,\\n]`, 'g')
+  const variables = [...code.matchAll(declaration)].map(([, name]) => `(?<![.\\w])${name}\\b(?!:)`)
+  const id = `(?:${[field, ...variables].join('|')})`
+  if (isGuarded(code.replace(declaration, ''), id)) return undefined
+  const follows = (start: string) => new RegExp(start + id).test(code)
+  if (sidesOf(job)) return follows('(?:=>|\\breturn)\\s*(?:[\\w.]|String\\()*') ? 'needed' : undefined
+  const inKey = `\\b(?:${aliasesOf(code, 'emit').join('|')})\\((?:\\([^()]*\\)|[^,);]|,(?=[^[()]*\\]))*?`
+  const collectsValues = /\bSet\(|\.join\(|(?:=>|\breturn)\s*\[\.\.\.\w+\](?!\.)/.test(codeOf(unwrap(job).reduce))
+  if (follows(inKey) || (collectsValues && follows(`${inKey},\\s*[\\w.]*`))) return 'needed'
+  return follows(`${inKey},[^);]*`) ? 'emitted' : undefined
 }
 
 /** If `map` relies on the `_id` of values, returns a function that reports whether a record's value has one. */
 export function idObserverOf(job: AnyJob, context: TaskContext): ((record: InputRecord) => void) | undefined {
-  if (!/(?<!(?:\?\?|\|\|)\s*(?:\w+\.)?)\bvalue\._id\b(?!\s*(?:\?[^.]|\|\||=[^=]))/.test(String(unwrap(job).map)))
-    return undefined
+  const use = useOfId(job)
+  if (use === undefined) return undefined
   const reported = new Set<Finding>()
   return ({ value }) => {
     const finding = '_id' in Object(value) ? 'has id' : 'no id'
-    if (!reported.has(finding)) report(context, finding, job.name)
+    if (!reported.has(finding)) report(context, finding, job.name, use)
     reported.add(finding)
   }
 }

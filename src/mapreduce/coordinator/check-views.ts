@@ -37,7 +37,7 @@ function checkDeclared(job: string, use: Use, declared: readonly NamedView[], gi
     if (view === undefined || !hasFunctions(view) || declared.some((each) => each.name === name)) continue
     const example = name === undefined ? 'kv.view(…)' : `({ ${name}: kv.view(…) })`
     throw invalidJob(
-      `"${asBuffer(prefix)}" is ${describeView(view)}, whose functions cannot be sent to another process: declare it in the definition of job ${job} too, as \`${use}: (kv) => ${example}\`, or pass a view without functions`,
+      `"${asBuffer(prefix)}" is ${describeView(view)}, whose functions cannot be sent to another process: declare it in the definition of job ${job} too, as \`${use}: (kv) => ${example}\`, or pass a view without functions. Chain a built-in job with one of your own that declares the view`,
     )
   }
 }

@@ -6,7 +6,8 @@
 
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
-import { reduceCallOf, unwrap } from '../api/mistakes.js'
+import { unwrap } from '../api/mistakes.js'
+import { reduceCallOf } from '../api/reduce-mistakes.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
@@ -22,14 +23,15 @@ export async function reduceGroups(
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
   const { emit } = context
-  const { context: argument, prepare } = reduceCallOf(job, context, receiversOf(unwrap(job)))
+  const { argumentFor, prepare } = reduceCallOf(job, context, receiversOf(unwrap(job)))
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.
     const key = group[0]
     count++
     try {
-      let result: unknown = job.reduce(key, prepare ? prepare(group[1]) : group[1], argument)
+      const values = prepare ? prepare(group[1]) : group[1]
+      let result: unknown = job.reduce(key, values, argumentFor(values))
       if (isPromise(result)) result = await result
       if (result !== undefined) emit(key, result)
     } catch (cause) {

@@ -1,10 +1,11 @@
 /**
- * Follows the third argument of `reduce` through `bind`, wrappers and helpers, so that the checks in mistakes.ts see
+ * Follows the third argument of `reduce` through `bind`, wrappers and helpers, so that reduce-mistakes.ts sees
  * the code that receives it.
  *
  * Invariant: no function is called to find out what it does, because it may have state or side effects.
  */
-import { parametersOf, type Receiver } from '../api/mistakes.js'
+import type { Receiver } from '../api/reduce-mistakes.js'
+import { codeOf, parametersOf } from '../api/source-text.js'
 import { internalsOf } from './function-internals.js'
 
 /** `position` is the index of the parameter that gets the argument. */
@@ -18,7 +19,7 @@ export function receiversOf(job: { readonly reduce: unknown }): Receiver[] {
   const receivers: Receiver[] = []
   const callees = new Map<unknown, Callee>([[job.reduce, [job.reduce, job, 2]]])
   for (const caller of callees.values()) {
-    const source = Function.prototype.toString.call(caller[0])
+    const source = codeOf(Function.prototype.toString.call(caller[0]))
     const isNative = source.endsWith('[native code] }')
     const code = isNative ? '' : withThirdParameter(source, caller[2])
     const call = forwardingCallIn(code)
@@ -28,7 +29,9 @@ export function receiversOf(job: { readonly reduce: unknown }): Receiver[] {
     const isFollowed = next.every(([each]) => callees.has(each))
     // A copy of false would be true, so copying counts as a use of the context.
     const rest = call && isFollowed ? code.replace(call, '($<before>$<copy>') : code
-    receivers.push({ code, unfollowed: isNative && !isFollowed ? opaque : rest })
+    const isBranching = /[^?]\?[^.?]|\breturn\b[\s\S]*\breturn\b|\belse\b/.test(code) && next.length > 0
+    const isOpaque = isNative && (!isFollowed || hasApplyTrap(caller[0]))
+    receivers.push({ code, unfollowed: isOpaque ? opaque : rest, isBranching })
   }
   return receivers
 }
@@ -58,6 +61,9 @@ function forwardingCallIn(code: string): RegExp | undefined {
     'g',
   )
 }
+
+const hasApplyTrap = (callee: unknown): boolean =>
+  dataProperty(internalsOf(callee, ['[[Handler]]']).get('[[Handler]]'), 'apply') !== undefined
 
 function targetOf([callee, thisValue, position]: Callee): Callee {
   const slots = internalsOf(callee, ['[[TargetFunction]]', '[[BoundThis]]', '[[BoundArgs]]', '[[Target]]'])

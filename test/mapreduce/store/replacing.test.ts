@@ -8,6 +8,7 @@ import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 const map = 'map: ({ value }, { emit }) => emit(value.customer, value.total)'
 const reduce = 'reduce: (key, values) => [...values].length'
 const mapDoc = (body: string) => `map(doc, { emit }) { ${body} }`
+const withId = (body: string) => `map({ value: doc }, { emit }) { ${body} }, ${reduce}`
 const withHelper = (test: string) =>
   `((isOrder) => (doc, { emit }) => isOrder(doc) && emit('ada', 1))((doc) => ${test})`
 const couchCount = '((keys, v, re) => re ? v.reduce((a, b) => a + b) : v.length)'
@@ -119,6 +120,42 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
     `${map}, reduce: ((a, b, isOn, k, v, ...rest) => isOn ? rest[0].attempt : 0).bind(null, 0, 0, true)`,
     1,
   ],
+  'id-in-comment': [withId("/* was emit(doc._id, 1) */ emit('ada', 1)"), 3],
+  'id-beside-output': [withId("emit('ada', 1); delete doc._id; String(doc._id)"), 3],
+  'optional-id': [withId("const id = doc._id; emit('ada', id ? id : 1)"), 3],
+  'id-of-alias': [withId('emit(JSON.stringify([doc.customer, doc._id]), 1)'), /the record's key/],
+  'counted-id': [withId('emit(doc.customer, doc._id)'), 3],
+  'distinct-id': [`${mapDoc("emit('ada', doc.value._id)")}, reduce: (k, v) => new Set(v).size`, /the record's key/],
+  'partial-results': [`${mapDoc("emit('ada', { sum: 5 })")}, reduce: (k, v, re) => re ? v[0].sum : v[0]`, 5],
+  'no-partial-results': [`${map}, reduce: (k, v, re) => re ? v[0].sum : v[0]`, 10],
+  'keys-in-helper': [
+    wrapped('(keys, v, re) => re ? v[0] : inner(keys)', '(keys) => keys.length', mapDoc("emit('ada', 1)")),
+    1,
+  ],
+  'minified-guard': [`${map}, reduce(k,v,c){if(c)return 4}`, 4],
+  'no-key': [`${map}, reduce: values => values.length`, /reduce\(key, values\)/],
+  'id-in-variable': [withId("const id = doc._id; emit('ada' + id, 1)"), /the record's key/],
+  'leftover-this': [
+    `map({ value }, { emit }) { if (this.total) emit(value.customer, 1) }, ${reduce}`,
+    /record's value/,
+  ],
+  'doc-or-value': [`${mapDoc('emit((doc.doc?doc.doc:doc.value).customer, 1)')}, ${reduce}`, 3],
+  'one-key-or-list': [`${map}, reduce: (keys, v) => Array.isArray(keys) ? keys.length : v[0]`, 10],
+  'empty-keys': [`${map}, reduce: (keys, v) => keys.length === 0 ? 0 : v[0]`, 10],
+  'unused-count': [wrapped('(k, v, c) => c.params ? inner(k, v, c) : 7'), 7],
+  'flag-equals-true': [wrapped(counting, '(k, v, re) => re === true ? 0 : v.length'), 3],
+  'flag-and-hooks': [
+    wrapped(
+      '(...all) => { [(k, v, c) => c.emit.name].forEach((hook) => hook(...all)); return inner(...all) }',
+      couchCount,
+      mapDoc("emit('ada', 1)"),
+    ),
+    3,
+  ],
+  'flag-and-trap': [wrapped('new Proxy(inner, { apply: (f, _, all) => all[2].attempt * f(...all) })'), /pass false/],
+  'option-with-default': [`${map}, reduce: (k, v, round = true) => round ? 1 : 1.5`, 1],
+  'reduce-as-combine': [`${map}, ...((f) => ({ combine: f, reduce: f }))((k, v) => v.length ?? 0)`, /two values/],
+  'no-return-with-params': [`${map}, reduce(k, v, { params }) { v.length * params }`, /add `return`/],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
@@ -165,6 +202,11 @@ describe('a job over orders', () => {
   it('runs a reduce without a result for its effects, if it replaces nothing', async () => {
     const { stats } = await run('no-return', toKv(own.store.kv.view('effects/'), { mode: 'merge' }))
     expect(stats).to.include({ inputRecords: 3, outputPairs: 0 })
+  })
+
+  it('warns which branch of `rereduce` runs', async () => {
+    expect((await run('rereduce', toArray())).warnings).to.match(/always false/)
+    expect((await run('flag-with-equal-branches', toArray())).warnings).to.match(/always true/)
   })
 
   it('warns about NaN beside other numbers', async () => {

@@ -1,0 +1,189 @@
+/**
+ * Adapts the call of a `reduce` in the style of MongoDB or CouchDB, and detects the mistakes that remain.
+ *
+ * Invariant: a check fails only code that cannot do what it says. If in doubt, it warns.
+ */
+import { InvalidArgumentError } from '../../base/errors.js'
+import { keyListMistake, report } from './column-findings.js'
+import type { AnyJob, TaskContext } from './job.js'
+import { unwrap } from './mistakes.js'
+import { codeOf, parametersOf } from './source-text.js'
+
+/** A function that gets the third argument of `reduce`. */
+export interface Receiver {
+  readonly code: string
+  /** The source without the mentions that only pass the argument to other receivers. */
+  readonly unfollowed: string
+  /** Whether it may return without calling one of the other receivers. */
+  readonly isBranching: boolean
+}
+
+/** How to call a job's `reduce`. */
+interface ReduceCall<Context> {
+  /** Returns the third argument for the prepared values of a key. */
+  readonly argumentFor: (values: Iterable<unknown>) => Context
+  /** Converts or checks the values of a key. */
+  readonly prepare?: ((values: Iterable<unknown>) => Iterable<unknown>) | undefined
+}
+
+/**
+ * In CouchDB, the third argument of `reduce` says whether the values are partial results, which they are with
+ * `combine`, or if `map` emits them in that form. A context would always count as true.
+ */
+export function reduceCallOf<Context extends TaskContext>(
+  job: AnyJob,
+  context: Context,
+  receivers: readonly Receiver[],
+): ReduceCall<Context> {
+  checkCombine(unwrap(job))
+  const own = codeOf(unwrap(job).reduce)
+  const code = receivers.find((each) => habitsOf(each.code).isFlag)?.code ?? own
+  const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
+  const { isFlag, isList, hasKeys, mayNeedList } = habitsOf(code)
+  const lacksKey = /^(?:[\w\s]*\(values\)|values\s*=>)[\s\S]*\bvalues\.length/.test(own)
+  if (lacksKey || (!isFlag && isList && hasKeys)) report(context, 'key list', job.name)
+  if (!isFlag) return { argumentFor: () => context, prepare }
+  const isAlsoContext =
+    code !== own && receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
+  const isFalse = job.combine === undefined && !mayNeedList && !isAlsoContext
+  const fields = isFalse ? fieldsOfPartialResults(code) : []
+  report(context, 'rereduce', job.name, fields.length > 0 ? 'true only for partial results' : `always ${!isFalse}`)
+  if (fields.length > 0) return { argumentFor: ([first]) => hasExactly(first, fields) as never, prepare: Array.from }
+  if (isFalse) return { argumentFor: () => false as never, prepare }
+  // A wrapper may choose another function, and a context does not equal `true`.
+  const maySkipSum =
+    /[=!]==?\s*(?:true|!0)/.test(code) || receivers.some((each) => each.code !== code && each.isBranching)
+  const mistake = isList ? keyListMistake : yieldsCount.test(code) && !maySkipSum ? trueFlagMistake : undefined
+  return { argumentFor: () => context, prepare: mistake && job.combine === undefined ? requireOnes(mistake) : prepare }
+}
+
+/** Returns the fields that only the branch for true reads, if that branch comes first. */
+function fieldsOfPartialResults(code: string): string[] {
+  const [, , flag] = parametersOf(code)
+  const block = '\\{(?:[^{}]|\\{(?:[^{}]|\\{[^{}]*\\})*\\})*\\}'
+  const branch = new RegExp(
+    `\\bif\\s*\\(${flag}\\)\\s*(?:${block}|(?:${block}|[^{};\\n])*)|(?<![!\\w])${flag}\\s*\\?(?:${block}|[^{}:])*`,
+    'g',
+  )
+  const fieldsIn = (text: string): string[] => text.match(/(?<=[\w\]]\.)(?!length\b)[a-z]\w*\b(?![(.])/gi) ?? []
+  const others = fieldsIn(code.replace(branch, ''))
+  return fieldsIn(code.match(branch)?.join() ?? '').filter((name) => !others.includes(name))
+}
+
+function hasExactly(value: unknown, fields: readonly string[]): boolean {
+  const names = typeof value === 'object' ? Object.keys(value ?? {}) : []
+  return names.length === new Set(fields).size && names.every((name) => fields.includes(name))
+}
+
+/** MongoDB and CouchDB combine values with `reduce` itself. */
+function checkCombine({ combine, reduce }: AnyJob): void {
+  if (combine === undefined || combine.length < 2) return
+  if ((combine as unknown) !== reduce && !/^keys?,val(?:ue)?s\b/.test(parametersOf(codeOf(combine)).join())) return
+  throw new InvalidArgumentError(
+    'combine gets two values, and no key: write combine(a, b), or remove it',
+    'INVALID_JOB',
+  )
+}
+
+const trueFlagMistake = 'reduce takes its context for `rereduce`, and so never counts: remove the flag, or pass false'
+
+/** Matches a length that is the result in one branch. Other branches may agree, which only deserves a warning. */
+const yieldsCount = /(?:\breturn|[?:](?<![{,]\s*\w+:))\s*(?:[\w.[\]]|\([^()]*\))+\.length\s*(?:[;:})\n]|$)/
+
+/** Whether a function mentions its third argument, by name, by position or among all, or a member of the context. */
+function mayUse(code: string, context: object): boolean {
+  const [, , third] = parametersOf(code)
+  if (third !== undefined) return code.split(new RegExp(`\\b${third}\\b`)).length > 2
+  const rest = /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1]
+  if (rest !== undefined && code.split(new RegExp(`(?<![\\w$]\\.?)${rest}\\b(?!\\[[01]\\]|\\.length)`)).length > 2)
+    return true
+  return new RegExp(`\\[2\\]|\\.at\\(|,[^,]*,[^,]*\\]\\s*=[^=]|[.{,]\\s*(?:${Object.keys(context).join('|')})\\b`).test(
+    code,
+  )
+}
+
+/** Whether a function only tests its third parameter, and whether it takes its first for a list of keys. */
+function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNeedList', boolean> {
+  const [first, , third] = parametersOf(code)
+  const body = code.slice(code.indexOf(')') + 1)
+  const rest = third
+    ? body.replace(
+        new RegExp(
+          `\\bif\\s*\\(${third === 'rereduce' ? '!?' : ''}${third}\\)|(?<!\\bin\\s+)\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`,
+          'g',
+        ),
+        '',
+      )
+    : body
+  // Under any other name, every further mention may be a use of the context.
+  const use =
+    third === 'rereduce' ? /\brereduce\??\.\w|\}\s*=\s*rereduce/ : new RegExp(`\\b(?:${third}|arguments|throw)\\b`)
+  const defaultsToTrue = new RegExp(`^[^)]*\\b${third}\\s*=\\s*(?:true|!0)`).test(code)
+  const isOnlyGuard = /^\s*(?:=>)?\s*\{\s*return[^;\n]*;?\s*\}$/.test(rest) && /^\W*if\b/.test(body)
+  const isFlag =
+    !defaultsToTrue &&
+    !isOnlyGuard &&
+    (rest !== body || (third === 'rereduce' && body.includes(third))) &&
+    !use.test(rest)
+  const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(body)
+  const acceptsOneKey =
+    mentionsKey('\\s*=[^=]') || body.includes(`isArray(${first})`) || body.includes(`typeof ${first}`)
+  // A test for emptiness has the same result for a key as for a list.
+  const length = `(?<!(?:!|if\\s*\\()${first})\\??\\.length(?!\\s*(?:[=!]==?|>)\\s*0)`
+  const isList = mentionsKey(`(?:${length}|\\[\\w+\\]\\[|(?<=\\bsize\\(${first}))`) && !acceptsOneKey
+  // The branch for false may need a list of keys, also in a helper that gets the flag.
+  const mayNeedList =
+    isList ||
+    (first === 'keys' && mentionsKey('(?:[.[]|(?<=(?::|return)\\s*[\\w.]+\\(keys))')) ||
+    (rest === body && mentionsKey(''))
+  return { isFlag, isList, hasKeys: first === 'keys', mayNeedList }
+}
+
+const countsOne = (value: unknown): boolean =>
+  typeof value === 'object' && value !== null ? Object.values(value).some(countsOne) : Number(value) === 1
+
+/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only for values like 1 or `{ n: 1 }`. */
+const requireOnes =
+  (mistake: string) =>
+  (values: Iterable<unknown>): unknown[] => {
+    const all = [...values]
+    if (!all.every(countsOne)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
+    return all
+  }
+
+/** Whether `reduce` tests if its values are like an array, or copies their properties. That needs a real array. */
+function needsArray(code: string): boolean {
+  const [, values] = parametersOf(code)
+  if (values === undefined || new RegExp(`\\b${values}\\.next\\b`).test(code)) return false
+  const member = `\\b${values}\\.(?:length|map|slice|forEach|reduce|filter)\\b`
+  const tests = [
+    `${member}\\s*(?:[=!]==?\\s*(?:undefined|null|void)|\\?[^.?])`,
+    `(?:typeof\\s+|!)${member}`,
+    `['"]length['"]\\s*in ${values}\\b`,
+    `(?:isArray\\w*|structuredClone|Object\\.(?:keys|values|entries))\\(${values}\\)`,
+  ]
+  return new RegExp(tests.join('|')).test(code)
+}
+
+/** Call it if `reduce` has had keys, and no output. Reports if its code could never have any. */
+export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
+  const code = codeOf(unwrap(job).reduce)
+  const [head, third] =
+    /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*(?:,\s*(?:(\w+)|\{[\w\s,:]*\})\s*)?)?\)\s*(?:=>\s*)?(?=\{)/.exec(code) ?? []
+  if (head === undefined || /\b(?:emit|arguments|native code)\b/.test(code)) return
+  const body = code.slice(head.length)
+  const passesContext = third !== undefined && !habitsOf(code).isFlag && new RegExp(`\\b${third}\\b(?!\\.)`).test(body)
+  if (!passesContext && !/\breturn\b/.test(ownStatementsOf(body))) report(context, 'no return', job.name)
+}
+
+/** Returns a function's body without the bodies of the functions in it. Braces in a string keep it whole. */
+function ownStatementsOf(code: string): string {
+  let body = code.slice(code.indexOf('{') + 1, -1)
+  for (let before = ''; before !== body; ) {
+    before = body
+    body = body.replace(/(=>|\bfunction[\w\s]*\([^()]*\))?\s*\{([^{}]*)\}/g, (_, head, inner) =>
+      head ? '' : ` ${inner} `,
+    )
+  }
+  return /[{}]/.test(body) ? code : body
+}
