@@ -37,14 +37,13 @@ export function reduceCallOf<Context extends TaskContext>(
 ): ReduceCall<Context> {
   checkCombine(unwrap(job))
   const own = codeOf(unwrap(job).reduce)
-  const code = receivers.find((each) => habitsOf(each.code).isFlag)?.code ?? own
+  const code = receivers.find((each) => habitsOf(each.code).isFlag && habitsOf(each.unfollowed).isFlag)?.code ?? own
   const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
   const { isFlag, isList, hasKeys, mayNeedList } = habitsOf(code)
   const lacksKey = /^(?:[\w\s]*\(values\)|values\s*=>)[\s\S]*\bvalues\.length/.test(own)
   if (lacksKey || (!isFlag && isList && hasKeys)) report(context, 'key list', job.name)
   if (!isFlag) return { argumentFor: () => context, prepare }
-  const isAlsoContext =
-    code !== own && receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
+  const isAlsoContext = receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
   const isFalse = job.combine === undefined && !mayNeedList && !isAlsoContext
   const fields = isFalse ? fieldsOfPartialResults(code) : []
   report(context, 'rereduce', job.name, fields.length > 0 ? 'true only for partial results' : `always ${!isFalse}`)

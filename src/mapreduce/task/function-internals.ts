@@ -5,9 +5,11 @@
  */
 import type { Runtime, Session } from 'node:inspector'
 
+type Properties = Runtime.GetPropertiesReturnType & { privateProperties?: Runtime.InternalPropertyDescriptor[] }
+
 const slot = 'quorate.inspected'
 
-/** Returns the named variables and internal slots, such as `[[TargetFunction]]`, or none without an inspector. */
+/** Returns the named variables, private fields and slots, such as `[[Target]]`, or none without an inspector. */
 export function internalsOf(subject: unknown, names: readonly string[]): Map<string, unknown> {
   const found = new Map<string, unknown>()
   // Deno would ask the user for a permission.
@@ -17,7 +19,7 @@ export function internalsOf(subject: unknown, names: readonly string[]): Map<str
     session = new (process.getBuiltinModule('node:inspector').Session)()
     session.connect()
     Reflect.set(globalThis, Symbol.for(slot), { subject, found })
-    copyInternals(session, names)
+    copyInternals(session, names, found)
   } catch {
     // Other runtimes and the permission model have no inspector.
   } finally {
@@ -27,7 +29,7 @@ export function internalsOf(subject: unknown, names: readonly string[]): Map<str
   return found
 }
 
-function copyInternals(session: Session, names: readonly string[]): void {
+function copyInternals(session: Session, names: readonly string[], found: Map<string, unknown>): void {
   const post = <Result>(method: string, params: object): Result => {
     let response: unknown
     // A session of the same thread responds synchronously.
@@ -37,15 +39,17 @@ function copyInternals(session: Session, names: readonly string[]): void {
   const remote = (name: string) =>
     post<Runtime.EvaluateReturnType>('evaluate', { expression: `globalThis[Symbol.for('${slot}')].${name}` }).result
   const read = (object: Runtime.RemoteObject) =>
-    post<Runtime.GetPropertiesReturnType>('getProperties', { objectId: object.objectId, ownProperties: true })
-  const slots = read(remote('subject')).internalProperties ?? []
+    post<Properties>('getProperties', { objectId: object.objectId, ownProperties: true })
+  const { internalProperties = [], privateProperties = [] } = read(remote('subject'))
+  const slots = [...internalProperties, ...privateProperties]
   const chain = slots.find(({ name }) => name === '[[Scopes]]')?.value
   const variables = (chain ? read(chain).result : []).flatMap(({ value }) =>
     value?.objectId && value.description !== 'Global' ? read(value).result : [],
   )
   for (const name of names) {
     // The innermost scope comes first.
-    const objectId = [...slots, ...variables].find((each) => each.name === name)?.value?.objectId
+    const { objectId, value } = [...slots, ...variables].find((each) => each.name === name)?.value ?? {}
+    if (value !== undefined) found.set(name, value)
     if (objectId === undefined) continue
     post('callFunctionOn', {
       objectId: remote('found').objectId,

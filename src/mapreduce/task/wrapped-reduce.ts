@@ -57,7 +57,7 @@ function forwardingCallIn(code: string): RegExp | undefined {
   const passed = `${third}|(?<copy>\\{\\s*\\.\\.\\.${third}\\b(?!\\.)[^{}]*\\})|(?<all>\\.\\.\\.${all}|(?<=\\.apply\\(${argument}\\s*)${all})`
   // A list of parameters looks like a call, but a body follows it.
   return new RegExp(
-    `(?<![\\w$.])(?!(?:if|while)\\b)(?<path>[\\w$.]+?)(?<method>\\.call|\\.apply)?\\((?<before>(?:${argument})*?)\\s*(?:${passed})(?=\\s*(?:,[^()]*)?\\)(?!\\s*(?:\\{|=>)))`,
+    `(?<![\\w$.#\\]])(?!(?:if|while)\\b)(?<path>[\\w$](?:[\\w$.#]|\\[[\\w'"-]+\\])*?)(?<method>\\.call|\\.apply)?\\((?<before>(?:${argument})*?)\\s*(?:${passed})(?=\\s*(?:,[^()]*)?\\)(?!\\s*(?:\\{|=>)))`,
     'g',
   )
 }
@@ -74,23 +74,37 @@ function targetOf([callee, thisValue, position]: Callee): Callee {
 
 function resolve([caller, thisValue]: Callee, calls: readonly RegExpMatchArray[]): Callee[] {
   if (calls.length === 0) return []
-  const roots = calls.map(({ groups }) => groups!.path!.split('.')[0]!)
-  const variables = internalsOf(caller, roots).set('this', thisValue)
+  const words = calls.flatMap(({ groups }) => groups!.path!.match(/[\w$]+/g)!)
+  const variables = internalsOf(caller, words).set('this', thisValue).set('super', parentOf(caller, thisValue))
+  const nameOf = (step: string): string => {
+    const index = /^\[(.*)\]$/.exec(step)?.[1]
+    if (index === undefined) return step
+    const variable = variables.get(index)
+    return typeof variable === 'string' ? variable : index.replace(/['"]/g, '')
+  }
   return calls.map(({ groups }) => {
     const { path, method, before, all } = groups!
-    const [root, ...names] = path!.split('.')
+    const [root, ...names] = path!.split(/\.|(?=\[)/).map(nameOf)
     const position = (before!.match(new RegExp(argument, 'g'))?.length ?? 0) - (method ? 1 : 0) + (all ? 2 : 0)
     const isKnown = position >= 0 && !/(?:^|,)\s*\.\.\./.test(before!)
     return names.reduce<Callee>(
-      ([owner], name) => [dataProperty(owner, name), owner, position],
+      ([owner], name) => [dataProperty(owner, name), root === 'super' ? thisValue : owner, position],
       [isKnown ? variables.get(root!) : undefined, thisValue, position],
     )
   })
 }
 
+/** Returns what `super` means in a method of the instance. */
+function parentOf(method: unknown, instance: unknown): unknown {
+  if (instance == null) return undefined
+  const isOwner = Object.values(Object.getOwnPropertyDescriptors(instance)).some(({ value }) => value === method)
+  return isOwner ? Object.getPrototypeOf(instance) : parentOf(method, Object.getPrototypeOf(instance))
+}
+
 /** Reads a property without running a getter. */
 function dataProperty(owner: unknown, name: string): unknown {
   if (owner == null) return undefined
+  if (name.startsWith('#')) return internalsOf(owner, [name]).get(name)
   const own = Object.getOwnPropertyDescriptor(owner, name)
   return own ? own.value : dataProperty(Object.getPrototypeOf(owner), name)
 }

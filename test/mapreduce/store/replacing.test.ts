@@ -110,6 +110,18 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
     3,
   ],
   'flag-by-position': [wrapped('(...all) => inner(all[0], all[1], all[2])'), 3],
+  'flag-in-table': [
+    wrapped('((views, name) => (k, v, r) => views[name].reduce(k, v, r))({ a: { reduce: inner } }, "a")'),
+    3,
+  ],
+  'flag-in-classes': [
+    wrapped(`{
+      class Base { #inner = inner; reduce(k, v, r) { return this.#inner(k, v, r) } }
+      const view = new (class extends Base { reduce(k, v, r) { return super.reduce(k, v, r) } })()
+      return view.reduce.bind(view)
+    }`),
+    3,
+  ],
   'flag-first': [wrapped('(k, v, re) => inner(re, v)', '(re, v) => re ? 0 : v.length'), 3],
   'flag-fourth': [wrapped('(k, v, re) => inner(2, [[k, 0]], v, re)', '(n, k, v, re) => re ? 0 : n * v.length'), 6],
   'flag-in-copy': [wrapped('(k, v, c) => inner(k, v, { ...c, day: 1 })'), /pass false/],
