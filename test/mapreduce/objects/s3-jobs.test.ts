@@ -20,7 +20,7 @@ import { withTempDirectory } from '../../support/directories.js'
 import { notRun } from '../../support/not-run.js'
 import { type S3Proxy, startProxy } from '../../support/s3-proxy.js'
 import { type S3Server, startS3 } from '../../support/s3-server.js'
-import { RunnerCluster, sortedLines } from '../support/cluster.js'
+import { fastTiming, RunnerCluster, sortedLines } from '../support/cluster.js'
 
 describe('jobs on S3', () => {
   const { signal } = new AbortController()
@@ -38,6 +38,8 @@ describe('jobs on S3', () => {
     const options = (node: number) => ({
       jobStorage: { ...proxies[node]!.options, allow: allowOf(node) },
       workers: Math.min(node, 1),
+      // The tests count fetched bytes, and a busy node that counted as lost would have its splits read again.
+      timing: { ...fastTiming, nodeTimeoutMs: 30_000, coordinatorTimeoutMs: 60_000 },
     })
     cluster = await RunnerCluster.start({ options })
     for (const { messenger } of cluster.nodes) {
@@ -101,7 +103,7 @@ describe('jobs on S3', () => {
       expect(found.stats.maps).to.be.above(4)
       if (maxFetches === undefined) return
       const [planned, one, other] = proxies.map(({ rangeBytes }) => rangeBytes / bytes.length)
-      expect(one! + other!).to.be.within(0.99, 1)
+      expect(one! + other!, `${found.stats.retried} retries`).to.be.within(0.99, 1)
       expect(planned! + 1).to.be.below(maxFetches)
       expect(relayed).to.equal(0)
     })

@@ -1,6 +1,7 @@
 /** Tests that a job which replaces a view either has the result that its author means, or leaves the view alone. */
 import { expect } from 'chai'
 import { fromKv, type JobOutput, toArray, toKv } from '../../../src/index.js'
+import { defineJob } from '../../../src/mapreduce/index.js'
 import { collect } from '../../integration/views/support.js'
 import { failureOf } from '../../support/conditions.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
@@ -214,6 +215,11 @@ describe('a job over orders', () => {
   it('runs a reduce without a result for its effects, if it replaces nothing', async () => {
     const { stats } = await run('no-return', toKv(own.store.kv.view('effects/'), { mode: 'merge' }))
     expect(stats).to.include({ inputRecords: 3, outputPairs: 0 })
+  })
+
+  it('refuses a definition whose functions are inherited', () => {
+    const instance = Object.assign(Object.create({ map() {}, reduce() {} }), { name: 'inherited' })
+    expect(() => defineJob(instance)).to.throw('plain object')
   })
 
   it('warns which branch of `rereduce` runs', async () => {
