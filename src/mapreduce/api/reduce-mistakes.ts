@@ -7,7 +7,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { keyListMistake, report } from './column-findings.js'
 import type { AnyJob, TaskContext } from './job.js'
 import { unwrap } from './mistakes.js'
-import { codeOf, parametersOf } from './source-text.js'
+import { codeOf, parametersOf, restParameterOf } from './source-text.js'
 
 /** A function that gets the third argument of `reduce`. */
 export interface Receiver {
@@ -93,7 +93,7 @@ const yieldsCount = /(?:\breturn|[?:](?<![{,]\s*\w+:))\s*(?:[\w.[\]]|\([^()]*\))
 function mayUse(code: string, context: object): boolean {
   const [, , third] = parametersOf(code)
   if (third !== undefined) return code.split(new RegExp(`\\b${third}\\b`)).length > 2
-  const rest = /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1]
+  const rest = restParameterOf(code)
   if (rest !== undefined && code.split(new RegExp(`(?<![\\w$]\\.?)${rest}\\b(?!\\[[01]\\]|\\.length)`)).length > 2)
     return true
   return new RegExp(`\\[2\\]|\\.at\\(|,[^,]*,[^,]*\\]\\s*=[^=]|[.{,]\\s*(?:${Object.keys(context).join('|')})\\b`).test(

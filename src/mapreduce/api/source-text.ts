@@ -14,6 +14,9 @@ export function parametersOf(code: string): string[] {
   return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
 }
 
+/** Returns the name of a rest parameter that gets all of a function's arguments. */
+export const restParameterOf = (code: string): string | undefined => /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1]
+
 /** Whether the code tests or assigns an expression, or uses it as a fallback, and so allows for its absence. */
 export function isGuarded(code: string, expression: string): boolean {
   const before = '(?:\\?\\?|\\|\\||!|\\btypeof|\\bif\\s*\\(|\\?[^;\\n]*:)\\s*[\\w$.]*'

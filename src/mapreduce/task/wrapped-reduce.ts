@@ -5,13 +5,14 @@
  * Invariant: no function is called to find out what it does, because it may have state or side effects.
  */
 import type { Receiver } from '../api/reduce-mistakes.js'
-import { codeOf, parametersOf } from '../api/source-text.js'
+import { codeOf, parametersOf, restParameterOf } from '../api/source-text.js'
 import { internalsOf } from './function-internals.js'
 
 /** `position` is the index of the parameter that gets the argument. */
 type Callee = readonly [callee: unknown, thisValue: unknown, position: number]
 
 const maxFunctions = 16
+/** The pattern of one argument of a call, with its comma. */
 const argument = '(?:[^,()[\\]{}]|\\((?:[^()]|\\([^()]*\\))*\\)|\\[(?:[^[\\]]|\\[[^[\\]]*\\])*\\]|\\{[^{}]*\\})+,'
 
 /** Returns the functions that get the third argument, beginning with `reduce` itself. */
@@ -49,7 +50,7 @@ function withThirdParameter(source: string, position: number): string {
 
 /** Matches a call up to the place where it gets the function's third argument, a copy of it, or all arguments. */
 function forwardingCallIn(code: string): RegExp | undefined {
-  const rest = /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1] ?? /(\w+)(?:\[\w+\])?\s*=\s*arguments\b/.exec(code)?.[1]
+  const rest = restParameterOf(code) ?? /(\w+)(?:\[\w+\])?\s*=\s*arguments\b/.exec(code)?.[1]
   const name = parametersOf(code)[2]
   if (name === undefined && rest === undefined && !/\barguments\b/.test(code)) return undefined
   const all = `(?:${rest ?? 'arguments'}|arguments)`
