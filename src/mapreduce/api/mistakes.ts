@@ -130,8 +130,8 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
  * Returns whether the result needs the `_id` of values, or `map` only emits it, which does no harm to a count. Returns
  * nothing if the code allows for its absence.
  */
-function useOfId(job: AnyJob): 'needed' | 'emitted' | undefined {
-  const code = codeOf(sidesOf(job) ?? unwrap(job).map)
+function useOfId(job: AnyJob, adaptedMap: string): 'needed' | 'emitted' | undefined {
+  const code = `${codeOf(sidesOf(job) ?? unwrap(job).map)}\n${adaptedMap}`
   const field = `\\b(?:${aliasesOf(code, 'value').join('|')})\\._id\\b`
   const declaration = new RegExp(`\\b(?:const|let|var) (\\w+)\\s*=\\s*(?:\\w+\\.)?${field}\\s*[;,\\n]`, 'g')
   const variables = [...code.matchAll(declaration)].map(([, name]) => `(?<![.\\w])${name}\\b(?!:)`)
@@ -140,14 +140,21 @@ function useOfId(job: AnyJob): 'needed' | 'emitted' | undefined {
   const follows = (start: string) => new RegExp(start + id).test(code)
   if (sidesOf(job)) return follows('(?:=>|\\breturn)\\s*(?:[\\w.]|String\\()*') ? 'needed' : undefined
   const inKey = `\\b(?:${aliasesOf(code, 'emit').join('|')})\\((?:\\([^()]*\\)|[^,);]|,(?=[^[()]*\\]))*?`
-  const collectsValues = /\bSet\(|\.join\(|(?:=>|\breturn)\s*\[\.\.\.\w+\](?!\.)/.test(codeOf(unwrap(job).reduce))
+  const reduce = codeOf(unwrap(job).reduce)
+  const returnsValues = new RegExp(`(?:=>|\\breturn)\\s*\\[\\.{3}${parametersOf(reduce)[1]}\\](?![.[])`).test(reduce)
+  const collectsValues = /\bSet\(|\.join\(/.test(reduce)
   if (follows(inKey) || (collectsValues && follows(`${inKey},\\s*[\\w.]*`))) return 'needed'
-  return follows(`${inKey},[^);]*`) ? 'emitted' : undefined
+  if (!follows(`${inKey},[^);]*`)) return undefined
+  return returnsValues ? 'needed' : 'emitted'
 }
 
 /** If `map` relies on the `_id` of values, returns a function that reports whether a record's value has one. */
-export function idObserverOf(job: AnyJob, context: TaskContext): ((record: InputRecord) => void) | undefined {
-  const use = useOfId(job)
+export function idObserverOf(
+  job: AnyJob,
+  context: TaskContext,
+  adaptedMap: string,
+): ((record: InputRecord) => void) | undefined {
+  const use = useOfId(job, adaptedMap)
   if (use === undefined) return undefined
   const reported = new Set<Finding>()
   return ({ value }) => {

@@ -7,7 +7,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { keyListMistake, report } from './column-findings.js'
 import type { AnyJob, TaskContext } from './job.js'
 import { unwrap } from './mistakes.js'
-import { codeOf, parametersOf, restParameterOf } from './source-text.js'
+import { codeOf, parametersOf, restParameterOf, withoutLogging } from './source-text.js'
 
 /** A function that gets the third argument of `reduce`. */
 export interface Receiver {
@@ -35,7 +35,6 @@ export function reduceCallOf<Context extends TaskContext>(
   context: Context,
   receivers: readonly Receiver[],
 ): ReduceCall<Context> {
-  checkCombine(unwrap(job))
   const own = codeOf(unwrap(job).reduce)
   const code = receivers.find((each) => habitsOf(each.code).isFlag && habitsOf(each.unfollowed).isFlag)?.code ?? own
   const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
@@ -48,25 +47,45 @@ export function reduceCallOf<Context extends TaskContext>(
   const fields = isFalse ? fieldsOfPartialResults(code) : []
   report(context, 'rereduce', job.name, fields.length > 0 ? 'true only for partial results' : `always ${!isFalse}`)
   if (fields.length > 0) return { argumentFor: ([first]) => hasExactly(first, fields) as never, prepare: Array.from }
-  if (isFalse) return { argumentFor: () => false as never, prepare }
-  // A wrapper may choose another function, and a context does not equal `true`.
-  const maySkipSum =
-    /[=!]==?\s*(?:true|!0)/.test(code) || receivers.some((each) => each.code !== code && each.isBranching)
+  // A wrapper may choose another function, and the code may tell a context from `true`.
+  const [, , flag] = parametersOf(code)
+  const strictTest = new RegExp(`[=!]==?\\s*(?:true|!0)|\\btypeof ${flag}\\b|\\)[^]*\\b${flag}\\s*=[^=>]`)
+  const maySkipSum = strictTest.test(code) || receivers.some((each) => each.code !== code && each.isBranching)
+  if (isFalse) return { argumentFor: () => false as never, prepare: (!maySkipSum && ambiguityCheckOf(code)) || prepare }
   const mistake = isList ? keyListMistake : yieldsCount.test(code) && !maySkipSum ? trueFlagMistake : undefined
-  return { argumentFor: () => context, prepare: mistake && job.combine === undefined ? requireOnes(mistake) : prepare }
+  return {
+    argumentFor: () => context,
+    prepare: mistake && job.combine === undefined ? requireEach(countsOne, mistake) : prepare,
+  }
 }
 
-/** Returns the fields that only the branch for true reads, if that branch comes first. */
-function fieldsOfPartialResults(code: string): string[] {
+/**
+ * Numbers may be items to count or counts to add, and arrays may be items to list or lists to join. The code is the
+ * same for both meanings, so a guess would give one of them a wrong result.
+ */
+function ambiguityCheckOf(code: string): ReduceCall<never>['prepare'] {
+  const mistake = 'the values fit both branches of `rereduce`: remove the flag, and keep the branch that you mean'
+  if (yieldsCount.test(code)) return requireEach((value) => typeof value !== 'number' || value === 1, mistake)
+  const [whenTrue, otherwise] = branchesOf(code).map((each) => /\.(?:flat|flatten|flatMap|concat)\b/.test(each))
+  return whenTrue && !otherwise ? requireEach((value) => !Array.isArray(value), mistake) : undefined
+}
+
+/** Separates the branches for a true flag from the remaining code, if they come first. */
+function branchesOf(code: string): [whenTrue: string, otherwise: string] {
   const [, , flag] = parametersOf(code)
   const block = '\\{(?:[^{}]|\\{(?:[^{}]|\\{[^{}]*\\})*\\})*\\}'
   const branch = new RegExp(
     `\\bif\\s*\\(${flag}\\)\\s*(?:${block}|(?:${block}|[^{};\\n])*)|(?<![!\\w])${flag}\\s*\\?(?:${block}|[^{}:])*`,
     'g',
   )
+  return [code.match(branch)?.join() ?? '', code.replace(branch, '')]
+}
+
+/** Returns the fields that only the branch for true reads. */
+function fieldsOfPartialResults(code: string): string[] {
   const fieldsIn = (text: string): string[] => text.match(/(?<=[\w\]]\.)(?!length\b)[a-z]\w*\b(?![(.])/gi) ?? []
-  const others = fieldsIn(code.replace(branch, ''))
-  return fieldsIn(code.match(branch)?.join() ?? '').filter((name) => !others.includes(name))
+  const [whenTrue, otherwise] = branchesOf(code)
+  return fieldsIn(whenTrue).filter((name) => !fieldsIn(otherwise).includes(name))
 }
 
 function hasExactly(value: unknown, fields: readonly string[]): boolean {
@@ -74,14 +93,17 @@ function hasExactly(value: unknown, fields: readonly string[]): boolean {
   return names.length === new Set(fields).size && names.every((name) => fields.includes(name))
 }
 
-/** MongoDB and CouchDB combine values with `reduce` itself. */
-function checkCombine({ combine, reduce }: AnyJob): void {
-  if (combine === undefined || combine.length < 2) return
-  if ((combine as unknown) !== reduce && !/^keys?,val(?:ue)?s\b/.test(parametersOf(codeOf(combine)).join())) return
-  throw new InvalidArgumentError(
-    'combine gets two values, and no key: write combine(a, b), or remove it',
-    'INVALID_JOB',
-  )
+/** Returns the job's `combine`. If that is a `reduce`, as in MongoDB and CouchDB, its first call fails. */
+export function checkedCombineOf(job: AnyJob): AnyJob['combine'] {
+  const { combine, reduce } = unwrap(job)
+  const isReduce = (combine as unknown) === reduce || /^keys?,val(?:ue)?s\b/.test(parametersOf(codeOf(combine)).join())
+  if (job.combine === undefined || !isReduce || combine!.length < 2) return job.combine
+  return () => {
+    throw new InvalidArgumentError(
+      'combine gets two values, and no key: write combine(a, b), or remove it',
+      'INVALID_JOB',
+    )
+  }
 }
 
 const trueFlagMistake = 'reduce takes its context for `rereduce`, and so never counts: remove the flag, or pass false'
@@ -124,7 +146,7 @@ function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNe
     !isOnlyGuard &&
     (rest !== body || (third === 'rereduce' && body.includes(third))) &&
     !use.test(rest)
-  const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(body)
+  const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(withoutLogging(body))
   const acceptsOneKey =
     mentionsKey('\\s*=[^=]') || body.includes(`isArray(${first})`) || body.includes(`typeof ${first}`)
   // A test for emptiness has the same result for a key as for a list.
@@ -134,19 +156,20 @@ function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNe
   const mayNeedList =
     isList ||
     (first === 'keys' && mentionsKey('(?:[.[]|(?<=(?::|return)\\s*[\\w.]+\\(keys))')) ||
+    mentionsKey(`(?<=\\?[^{}:;]*:\\s*\\w+\\(${first})\\)`) ||
     (rest === body && mentionsKey(''))
   return { isFlag, isList, hasKeys: first === 'keys', mayNeedList }
 }
 
+/** A sum is the count only for values like 1 or `{ n: 1 }`. */
 const countsOne = (value: unknown): boolean =>
   typeof value === 'object' && value !== null ? Object.values(value).some(countsOne) : Number(value) === 1
 
-/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only for values like 1 or `{ n: 1 }`. */
-const requireOnes =
-  (mistake: string) =>
+const requireEach =
+  (isAllowed: (value: unknown) => boolean, mistake: string) =>
   (values: Iterable<unknown>): unknown[] => {
     const all = [...values]
-    if (!all.every(countsOne)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
+    if (!all.every(isAllowed)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
     return all
   }
 
@@ -172,7 +195,9 @@ export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
   if (head === undefined || /\b(?:emit|arguments|native code)\b/.test(code)) return
   const body = code.slice(head.length)
   const passesContext = third !== undefined && !habitsOf(code).isFlag && new RegExp(`\\b${third}\\b(?!\\.)`).test(body)
-  if (!passesContext && !/\breturn\b/.test(ownStatementsOf(body))) report(context, 'no return', job.name)
+  // A function that ends by throwing is a validation, which needs no result.
+  if (!passesContext && !/\breturn\b|\bthrow\b[^;\n]*[;\s]*$/.test(ownStatementsOf(body)))
+    report(context, 'no return', job.name)
 }
 
 /** Returns a function's body without the bodies of the functions in it. Braces in a string keep it whole. */

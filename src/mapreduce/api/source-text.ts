@@ -9,6 +9,10 @@ const stringOrComment = /(\\.|'(?:\\.|[^\\'\n])*'|"(?:\\.|[^\\"\n])*"|`(?:\\.|[^
 /** Returns the source of a function, or of a list of functions, without comments. */
 export const codeOf = (subject: unknown): string => String(subject).replace(stringOrComment, '$1')
 
+/** Removes the calls that write to a log, whose arguments cannot change a result. */
+export const withoutLogging = (code: string): string =>
+  code.replace(/\b(?<!Math\.)(?:log|trace|debug|info|warn|print)\((?:[^()]|\([^()]*\))*\)/g, 'log()')
+
 /** Returns the names of a function's parameters, up to the first one that is not a plain name. */
 export function parametersOf(code: string): string[] {
   return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []

@@ -23,6 +23,7 @@ import { ByteBuilder } from '../../base/values/byte-builder.js'
 import { quote, RawText } from '../../base/values/raw-text.js'
 import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../../base/values/value-check.js'
 import type { AnyJob, JobKey } from '../api/job.js'
+import { checkedCombineOf } from '../api/reduce-mistakes.js'
 import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
 import { type CheckCombined, CombinedPairs } from './combined-pairs.js'
 import { compressRun } from './compressed-run.js'
@@ -154,7 +155,9 @@ function createBufferedPairs(job: AnyJob, byShards: boolean | undefined, bytes: 
 }
 
 /** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */
-function combineOf({ combine, sortValues, keys }: AnyJob): AnyJob['combine'] {
+function combineOf(job: AnyJob): AnyJob['combine'] {
+  const { sortValues, keys } = job
+  const combine = checkedCombineOf(job)
   if (combine === undefined || sortValues === undefined) return combine
   return (left, right, sorted) => {
     const key = decodeSortedKey(sorted as Uint8Array)

@@ -18,11 +18,13 @@ import {
   checkMisread,
   idObserverOf,
   misreadListeners,
+  unwrap,
   watchingFields,
 } from '../api/mistakes.js'
 import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
+import { adaptedMapOf } from './wrapped-map.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5
@@ -57,7 +59,7 @@ export class RecordLoop {
     this.#records = records
     records.maySkip = (error) => this.#skip(undefined, error)
     const mapper = this.#mapper
-    const observeId = idObserverOf(job, context)
+    const observeId = idObserverOf(job, context, adaptedMapOf(unwrap(job).map))
     records.mapCells = mapper?.mapCells
     const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.

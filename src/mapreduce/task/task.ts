@@ -19,7 +19,7 @@ import { report } from '../api/column-findings.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
-import { checkSilentReduce } from '../api/reduce-mistakes.js'
+import { checkedCombineOf, checkSilentReduce } from '../api/reduce-mistakes.js'
 import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
 import { ViewRecords } from '../formats/view-records.js'
 import { KeySample } from '../shuffle/key-ranges.js'
@@ -276,7 +276,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     }
     const context = { ...makeContext(options, counters), emit }
     // Values with different sort positions must stay separate, so `sortValues` rules out combining.
-    const combine = runFormat.hasOrigins && job.sortValues === undefined ? job.combine : undefined
+    const combine = runFormat.hasOrigins && job.sortValues === undefined ? checkedCombineOf(job) : undefined
     const groups = await reduceGroups(job, groupsOf(job, merged, combine), context, failureAtKey)
     await yieldToEventLoop()
     hasEnded = true

@@ -7,6 +7,7 @@ import { failureOf } from '../../support/conditions.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 
 const map = 'map: ({ value }, { emit }) => emit(value.customer, value.total)'
+const mapText = 'map: ({ value }, { emit }) => emit(value.customer, value.name)'
 const reduce = 'reduce: (key, values) => [...values].length'
 const mapDoc = (body: string) => `map(doc, { emit }) { ${body} }`
 const withId = (body: string) => `map({ value: doc }, { emit }) { ${body} }, ${reduce}`
@@ -14,9 +15,13 @@ const withHelper = (test: string) =>
   `((isOrder) => (doc, { emit }) => isOrder(doc) && emit('ada', 1))((doc) => ${test})`
 const couchCount = '((keys, v, re) => re ? v.reduce((a, b) => a + b) : v.length)'
 const couchKeyCount = couchCount.replace('v.length', 'keys.length')
-const bound = (reduce: string, mapping = map) => `${mapping}, reduce: (${reduce}).bind(null)`
-const wrapped = (wrapper: string, inner = couchCount, mapping = map) =>
+const bound = (reduce: string, mapping = mapText) => `${mapping}, reduce: (${reduce}).bind(null)`
+const wrapped = (wrapper: string, inner = couchCount, mapping = mapText) =>
   `${mapping}, reduce: ((inner) => ${wrapper})(${inner})`
+const couchList = '(keys, v, re) => [...new Set(re ? v.flat() : v)].length'
+const adapted = (call: string, old: string) =>
+  `map: ((old) => ({ value }, { emit }) => { ${call} })(${old}), reduce: (k, v) => new Set(v).size`
+const mongoMap = 'function (emit) { emit(this.customer, this._id) }'
 const counting = "(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"
 const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   length: [`${map}, reduce: (key, values) => values.length`, 3],
@@ -33,7 +38,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'keys-length': [`${map}, reduce: (keys) => keys.length`, /not a list of keys/],
   'context-after-url': [`${map}, reduce(k, v, c) { const url = 'https://' + k; c && c.emit(k, url.length) }`, 11],
   'required-context': [`${map}, reduce(k, v, c) { if (!c) return; return 4 }`, 4],
-  'logged-flag': [`${map}, reduce(k, v, rereduce = false) { String(rereduce); return rereduce ? 0 : v.length }`, 3],
+  'logged-flag': [`${mapText}, reduce(k, v, rereduce = false) { String(rereduce); return rereduce ? 0 : v.length }`, 3],
   'array-test': [`${map}, reduce: (k, v) => structuredClone(v.length === undefined ? [...v] : v)[2]`, 30],
   'logged-values': [`${map}, reduce(k, v) { const all = [...v]; JSON.stringify({ v }) + v; return all.length }`, 3],
   'read-values': [`${map}, reduce: (k, v) => ({ count: [...v].length, v })`, /JSON cannot hold/],
@@ -42,7 +47,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
     `map(doc, { emit }) { emit(doc.value.customer, this.total) }, ${reduce}`,
     /field of the record's value/,
   ],
-  'short-flag': [`${map}, reduce(k, v, re) { if (re) return v[0]; return v.length }`, 3],
+  'short-flag': [`${mapText}, reduce(k, v, re) { if (re) return v[0]; return v.length }`, 3],
   'guarded-context': [`${map}, reduce(k, v, context) { if (context) context.emit(k, 5) }`, 5],
   'half-document': [
     `map(doc, { emit }) { if (doc.total > 0) emit(doc.value.customer, 1) }, ${reduce}`,
@@ -51,7 +56,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'default-value': [`map({ key, total = 1 }, { emit }) { emit('ada', 1) }, ${reduce}`, 3],
   'not-a-number': [`${map}, reduce: (key, v) => v[0].total + 1`, /NaN/],
   'no-return': [`${map}, reduce(key, values) { [...values].length }`, /add `return`/],
-  rereduce: [`${map}, reduce(keys, v, rereduce) { return rereduce ? v[0] : v.length }`, 3],
+  rereduce: [`${mapText}, reduce(keys, v, rereduce) { return rereduce ? v[0] : v.length }`, 3],
   'rereduce-after-combine': [
     `${map}, combine: (a, b) => a + b, reduce: (keys, v, rereduce) => rereduce ? [...v].reduce((a, b) => a + b) : 0`,
     60,
@@ -81,7 +86,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'keys-mean': [`${map}, reduce: (keys, v) => v[0] / keys.length`, /list of keys/],
   'inner-return': [`${map}, reduce(k, v) { v.reduce(function (a, b) { if (a) { return a + b } }) }`, /add `return`/],
   'is-array': [`${map}, reduce: (k, v) => Array.isArray(v) ? v[0] : 0`, 10],
-  'passed-flag': [`${map}, reduce: (k, v, rereduce) => ((flag) => flag ? 0 : v.length)(rereduce)`, 3],
+  'passed-flag': [`${mapText}, reduce: (k, v, rereduce) => ((flag) => flag ? 0 : v.length)(rereduce)`, 3],
   'value-id': [`${mapDoc("emit('' + doc.value._id, 1)")}, ${reduce}`, /the record's key/],
   'id-as-fallback': [`${mapDoc('emit(doc.value.customer ?? doc.value._id, 1)')}, ${reduce}`, 3],
   prose: [`${mapDoc("emit('ada', 'in this range') /* not Object.keys(doc) */")}, ${reduce}`, 3],
@@ -101,7 +106,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'flag-in-proxy': [wrapped('new Proxy(inner, {})'), 3],
   'flag-in-method': [wrapped('(function (k, v, c) { return this.inner(k, [...v], c) }).bind({ inner })'), 3],
   'flag-and-context': [wrapped(counting), /pass false/],
-  'flag-with-equal-branches': [wrapped(counting, '(k, v, re) => re ? Math.max(...v) : Math.max(0, ...v)'), 30],
+  'flag-with-equal-branches': [wrapped(counting, '(k, v, re) => re ? Math.max(...v) : Math.max(0, ...v)', map), 30],
   'flag-over-counts': [
     wrapped(
       counting,
@@ -167,12 +172,31 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   ],
   'flag-and-trap': [wrapped('new Proxy(inner, { apply: (f, _, all) => all[2].attempt * f(...all) })'), /pass false/],
   'option-with-default': [`${map}, reduce: (k, v, round = true) => round ? 1 : 1.5`, 1],
-  'reduce-as-combine': [`${map}, ...((f) => ({ combine: f, reduce: f }))((k, v) => v.length ?? 0)`, /two values/],
+  'reduce-as-combine': [
+    `${mapDoc("emit('ada', 1); emit('ada', 1)")}, ...((f) => ({ combine: f, reduce: f }))((k, v) => v.length ?? 0)`,
+    /two values/,
+  ],
   'no-return-with-params': [`${map}, reduce(k, v, { params }) { v.length * params }`, /add `return`/],
+  'items-or-counts': [`${map}, reduce: ${couchCount}`, /both branches/],
+  'items-or-lists': [`${mapDoc("emit('ada', [1, 2])")}, reduce: ${couchList}`, /both branches/],
+  'listed-items': [`${map}, reduce: ${couchList}`, 3],
+  'joined-lists': [`${mapDoc("emit('ada', [1])")}, reduce: (k, v, re) => re ? v.flat()[0] : v.flat()[1]`, 1],
+  'reset-flag': [`${map}, reduce(k, v, rereduce) { rereduce = false; return rereduce ? 0 : v.length }`, 3],
+  'strict-flag': [`${map}, reduce: (k, v, re) => re === true ? 0 : v.length`, 3],
+  'key-in-helper': [wrapped('(k, v, re) => re ? v[0] : inner(k)', '(k) => k.length', mapDoc("emit('ada', 1)")), 1],
+  'logged-keys': [`${map}, reduce(keys, v) { const log = String; log(keys.length); return v[0] }`, 10],
+  'logarithm-of-keys': [`${map}, reduce: (keys) => Math.log(keys.length)`, /list of keys/],
+  'unused-combine': [`${mapDoc("if (doc.key === '10') emit('ada', 1)")}, combine: (key, values) => 0, ${reduce}`, 1],
+  'no-return-after-throw': [`${map}, reduce(k, v) { if (!k) throw new Error(); v.length }`, /add `return`/],
+  'id-in-mongo-map': [adapted('old.call(value, emit)', mongoMap), /the record's key/],
+  'id-in-couch-map': [adapted('old(value, emit)', '(d, e) => e(d.customer, d._id)'), /the record's key/],
+  'id-from-adapter': [adapted('old.call({ ...value, _id: value.at }, emit)', mongoMap), 3],
+  'id-in-result': [`${mapDoc("emit('ada', { id: doc.value._id })")}, reduce: (k, v) => [...v]`, /the record's key/],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
   quiet: `${map}, reduce: (key, values) => ({ count: values.length, rating: 0 / 0 })`,
+  validation: `${map}, reduce(key, values) { if (values.length > 5) throw new Error(key) }`,
   filter: `${map}, reduce(key, values) { if (values.length > 5) return 1 }`,
   'json-key': `map: ({ value }, { emit }) => emit(JSON.stringify([value.customer]), 1), ${reduce}`,
   daily: `writes: (kv) => kv.view('x/').withKeyParts().withUniqueIndex('code', (code) => code), ${map},
@@ -214,6 +238,11 @@ describe('a job over orders', () => {
 
   it('runs a reduce without a result for its effects, if it replaces nothing', async () => {
     const { stats } = await run('no-return', toKv(own.store.kv.view('effects/'), { mode: 'merge' }))
+    expect(stats).to.include({ inputRecords: 3, outputPairs: 0 })
+  })
+
+  it('runs a reduce that only validates, also with replace', async () => {
+    const { stats } = await run('validation', toKv(own.store.kv.view('valid/'), replace))
     expect(stats).to.include({ inputRecords: 3, outputPairs: 0 })
   })
 
