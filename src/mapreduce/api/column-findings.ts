@@ -16,8 +16,10 @@ import type { TaskContext } from './job.js'
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
  * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also other content.
  * - `self join`: a record has a key on both sides of a join.
- * - `misread`: a helper of `map` looks for a field on the record. `content`: the job then reads that record's value.
- * - `no return`: `reduce` can have no output. `key list`: it takes its key for a list.
+ * - `misread`: `map` looks for a field on the record. `content`: the job then reads that record's value.
+ * - `shadowed`: `map` reads a property of the job or the record that the value has too.
+ * - `counted copy`: `reduce` counts a copy of its values, which `combine` may have merged.
+ * - `added objects`: a result is the text that a sum of objects gives.
  * - `has id`, `no id`: `map` reads `value._id`, which a record has, or lacks.
  * - `rereduce`: the job takes its third argument for that flag of CouchDB. The example is its truth value.
  */
@@ -26,8 +28,10 @@ export type Finding =
   | 'rereduce'
   | 'misread'
   | 'content'
-  | 'no return'
-  | 'key list'
+  | 'shadowed'
+  | 'counted copy'
+  | 'added objects'
+  | keyof typeof mistakes
   | 'has id'
   | 'no id'
   | 'self join'
@@ -67,6 +71,17 @@ const joinProblems = {
 export const keyListMistake =
   'reduce gets one key, and not a list of keys: write reduce(key, values), and count with values.length'
 const idMistake = `No value has the field "_id": use the record's key`
+
+/** The findings that one task proves, and that keep a result from replacing a view. */
+const mistakes = {
+  'no return': 'reduce or join returns nothing for any key: add `return`',
+  'global emit': 'emit is not a global function: write map({ key, value }, { emit })',
+  'key list': keyListMistake,
+  'key part': 'reduce gets its key as text: read its parts from JSON.parse(key)',
+  'combined count': 'after combine, values.length counts partial results: emit a count, and add it up',
+  'only shadowed':
+    "map reads `name`, `text` or `source` from the job or the record, instead of a field of the record's value",
+}
 
 const separator = '\u0001'
 export const maxListedColumns = 50
@@ -116,19 +131,20 @@ export class ColumnFindings {
   }
 
   /** Explains why the result must not replace a view. With any other output, it is a warning. */
-  get doubt(): string | undefined {
+  doubtOf(isEmpty: boolean): string | undefined {
     for (const found of this.#columns.values()) {
-      if ('no return' in found) return 'reduce returns nothing for any key: add `return`'
-      if ('key list' in found) return keyListMistake
-      if (found['no id'] === 'needed' && !('has id' in found)) return idMistake
+      for (const [finding, message] of Object.entries(mistakes)) if (finding in found) return message
+      const needsId = found['no id'] === 'needed' || (found['no id'] === 'tested' && isEmpty)
+      if (needsId && !('has id' in found)) return idMistake
+      if ('added objects' in found && !('sound' in found)) return 'reduce adds up objects: add up one of their fields'
       if ('misread' in found && !('content' in found))
-        return `map looks for "${found.misread}" on the record, and never for a field of the record's value: write map({ key, value }, { emit })`
+        return `map looks for "${found.misread}" on the record or on this, instead of a field of the record's value: write map({ key, value }, { emit })`
     }
     return undefined
   }
 
   get warnings(): string[] {
-    const warnings = [...this.#columns].flatMap(([column, found]) =>
+    return [...this.#columns].flatMap(([column, found]) =>
       Object.entries(found).flatMap(([finding, example = '']) => {
         const name = JSON.stringify(column)
         if (finding === '.?' && found['.'] === undefined)
@@ -138,6 +154,9 @@ export class ColumnFindings {
         if (finding === 'rereduce')
           return `In the job ${name}, \`rereduce\` is ${example}, but reduce always gets one key and all of its values: remove that parameter, and keep the branch that fits the values`
         if (finding === 'no id' && example !== 'needed' && !('has id' in found)) return idMistake
+        if (finding === 'counted copy') return `In the job ${name}, ${mistakes['combined count']}`
+        if (finding === 'shadowed')
+          return `In the job ${name}, \`${example}\` is not the field with that name in the record's value`
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
         if (finding === 'null side' && 'self join' in found) return []
@@ -151,6 +170,5 @@ export class ColumnFindings {
         return `The ${kind} in \`where\` cannot equal the cells of the column ${name}, such as ${example}: ${kind === 'null' ? 'to test for null, leave the value out' : 'write the value as the column does'}`
       }),
     )
-    return warnings.concat(this.doubt ?? [])
   }
 }

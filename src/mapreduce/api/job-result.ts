@@ -123,9 +123,10 @@ export class StatsCollector {
 
   /** Throws if the input as a whole shows that the result is wrong. Call it before the output is committed. */
   checkFindings(jobId: string, output?: { readonly kind: string; readonly mode?: string }): void {
-    const { doubt, warnings, error = output?.mode === 'replace' ? doubt : undefined } = this.#findings
+    const doubt = this.#findings.doubtOf(this.totals.outputPairs === 0)
+    const { warnings, error = output?.mode === 'replace' ? doubt : undefined } = this.#findings
     if (error !== undefined) throw new JobFailedError('TASK_FAILED', error, jobId)
-    for (const warning of warnings) addWarning(this.warnings, warning)
+    for (const warning of warnings.concat(doubt ?? [])) addWarning(this.warnings, warning)
   }
 
   /** Adds the warnings of the job's plan or sink. Unlike those of tasks, they are few, so none is dropped. */

@@ -66,7 +66,8 @@ export type JoinDefinition<Left, Right, Out, Reads = unknown, Key = JoinKey> = J
 
 /** Marks the jobs that `defineJoin` has built, in a way that other copies of the package recognize. */
 const joinMark = Symbol.for('quorate.mapreduce.join')
-const markedWith = (sides: readonly unknown[]): object => ({ [joinMark]: sides })
+const joinFunction = Symbol.for('quorate.mapreduce.join.function')
+const markedWith = (sides: readonly unknown[], join: unknown): object => ({ [joinMark]: sides, [joinFunction]: join })
 
 /** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
@@ -107,7 +108,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const reportedByTask = new WeakMap<object, Set<Finding>>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
-    ...markedWith([left, right]),
+    ...markedWith([left, right], join),
     map(record, context) {
       const leftKey = joinKeyOf(left, record)
       const rightKey = joinKeyOf(right, record)
@@ -198,3 +199,6 @@ export const isJoin = (job: object): boolean => joinMark in job
 
 /** Returns the functions `left` and `right` of a join, and undefined for any other job. */
 export const sidesOf = (job: object): unknown => (job as { [joinMark]?: unknown })[joinMark]
+
+/** Returns the `join` function of a join. */
+export const joinFunctionOf = (job: object): unknown => (job as { [joinFunction]?: unknown })[joinFunction]

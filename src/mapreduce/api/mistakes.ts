@@ -1,6 +1,6 @@
 /**
  * Detects mistakes in a job that JavaScript turns into `undefined`, `null` or `{}`, so that the job would succeed and
- * replace good data. Most are habits from MongoDB and CouchDB. Those of `reduce` are in reduce-mistakes.ts.
+ * replace good data. Most are habits from MongoDB and CouchDB. See also id-mistakes.ts and reduce-mistakes.ts.
  *
  * Invariant: a check fails only code that cannot do what it says. An empty result alone is no mistake.
  */
@@ -10,7 +10,7 @@ import { describe } from '../../base/options/messages.js'
 import { type Finding, report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
 import { sidesOf } from './join.js'
-import { aliasesOf, codeOf, isGuarded, parametersOf } from './source-text.js'
+import { codeOf, isGuarded, parametersOf, withoutLogging } from './source-text.js'
 
 const original = Symbol('original job')
 
@@ -42,9 +42,10 @@ export function watchingFields<Target extends object>(
 ): Target {
   return new Proxy(target, {
     get(_target, name, receiver) {
-      const record = name in target || name === 'value' || name === 'length' ? undefined : recordOf(receiver)
+      const record = name in target || name === 'length' ? undefined : recordOf(receiver)
       const isMisread =
         record !== undefined &&
+        (name !== 'value' || record !== receiver) &&
         !observed.has(record) &&
         hasDocument(record) &&
         (Object.hasOwn(record.value, name) || Object.hasOwn(counterparts, name))
@@ -60,24 +61,45 @@ export function checkMisread(job: AnyJob, context: TaskContext, misread: InputRe
   const message = Object.hasOwn(misread.value as object, field)
     ? `"${field}" is a field of the record's value: ${remedy}, and read it from value`
     : `"${field}" is the record's ${counterparts[field]}: ${remedy}`
-  const code = codeOf(sidesOf(job) ?? unwrap(job).map)
+  const code = withoutLogging(codeOf(sidesOf(job) ?? unwrap(job).map))
   const name = `${field.replace(/\W/g, '.')}(?![\\w$])`
   const count = (pattern: string): number => code.match(new RegExp(pattern, 'g'))?.length ?? 0
+  const read = `[.{,'"]\\s*${name}`
+  const assignment = `(?:\\?\\?|\\|\\|)?=(?!=|\\s*\\w+\\.${name})`
   const hasDefault =
-    count(`${name}\\s*(?:(?:\\?\\?|\\|\\|)?=[^=]|(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?[^.?]|\\) !== null)`) > 0
-  const reads = count(`[.{,'"]\\s*${name}`)
+    count(
+      `this\\?\\.${name}|${read}\\s*${assignment}|${name}\\s*(?:(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?[^.?]|\\) !== null)`,
+    ) > 0
   const [record = 'this'] = parametersOf(code)
+  const direct = `\\b(?:${record}|this)\\.${name}`
+  // A label, as in `{ total: this.total }`, reads nothing.
+  const reads = count(`${read}(?!\\s*:\\s*${direct})`)
   // The parameter itself is the only use of the record as a whole.
-  const isOnlyOnRecord =
-    count(`\\b(?:${record}|this)\\.${name}`) === reads &&
-    count(`\\b${record}\\b(?!\\.)`) === (record === 'this' ? 0 : 1)
+  const isOnlyOnRecord = count(direct) === reads && count(`\\b${record}\\b(?!\\.)`) === (record === 'this' ? 0 : 1)
+  const needsThis = count(`\\bthis\\.${name}`) > 0 && !isGuarded(code, `this\\.${name}`)
+  if (reads > 0 && !hasDefault && (!content.test(code) || isOnlyOnRecord || needsThis))
+    throw new InvalidArgumentError(message, 'INVALID_JOB')
+  // Where the code is unclear or out of sight, its behaviour decides: a fallback goes on to the record's value.
   if (reads === 0 && !content.test(code)) {
-    // The code of a helper function is out of sight, so its behaviour decides.
     report(context, 'misread', job.name, field)
     onContentRead(misread, () => report(context, 'content', job.name))
+  } else if (!hasDefault && (count(direct) > 0 || count(`(?<![.\\w'"])${name}(?!\\s*:)`) > 1)) {
+    if (onFieldRead(misread.value as object, field, () => report(context, 'content', field)))
+      report(context, 'misread', field, field)
   }
-  if (reads === 0 || hasDefault || (content.test(code) && !isOnlyOnRecord)) return message
-  throw new InvalidArgumentError(message, 'INVALID_JOB')
+  return message
+}
+
+/** Reports the next use of a field, and returns whether that is possible. */
+function onFieldRead(document: object, field: string, listener: () => void): boolean {
+  const property = Object.getOwnPropertyDescriptor(document, field)
+  if (!property?.writable) return false
+  const set = (value: unknown): unknown => {
+    listener()
+    Reflect.defineProperty(document, field, { ...property, value })
+    return value
+  }
+  return Reflect.defineProperty(document, field, { get: () => set(property.value), set })
 }
 
 function onContentRead(record: InputRecord, listener: () => void): void {
@@ -112,6 +134,29 @@ export function checkInspection(job: AnyJob, sample: InputRecord): void {
   throw new InvalidArgumentError(`map looks on the record for a field of the record's value: ${advice}`, 'INVALID_JOB')
 }
 
+/** Reports a field of the document whose name the job or the record has too, so that no proxy sees the misread. */
+export function checkShadowing(job: AnyJob, context: TaskContext, sample: InputRecord): void {
+  const code = withoutLogging(codeOf(unwrap(job).map))
+  const [read, field] = /\b(?:this(?=\.name)|doc(?!\.name))\.(name|text|source)\b/.exec(code) ?? []
+  const [record] = parametersOf(code)
+  if (field === undefined || (field !== 'name' && record !== 'doc') || code.includes('JSON.parse')) return
+  if (sample.isCsv || !hasDocument(sample) || !Object.hasOwn(sample.value, field)) return
+  const isMeaningless =
+    field === 'name'
+      ? record !== undefined && code.split(new RegExp(`\\b${record}\\b`)).length === 2
+      : field === 'text'
+        ? /\.(?:split|match)\(/.test(code)
+        : sample.source === undefined && !/\.source\s*[?|]/.test(code)
+  report(context, isMeaningless && !/\bvalue\b/.test(code) ? 'only shadowed' : 'shadowed', job.name, read)
+}
+
+/** Reports a `map` that calls `emit` without getting it, and catches the error. */
+export function checkGlobalEmit(job: AnyJob, context: TaskContext): void {
+  const code = codeOf(unwrap(job).map)
+  const hasNoContext = /^[\w\s]*\((?:\w*|\{[^{}]*\})\)/.test(code) && !/\barguments\b/.test(code)
+  if (hasNoContext && /\btry\b[\s\S]*[^.\w]emit\(/.test(code)) report(context, 'global emit', job.name)
+}
+
 /** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
 export function checkMapResult(job: AnyJob, result: unknown): void {
   const { map } = unwrap(job)
@@ -126,46 +171,9 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
     )
 }
 
-/**
- * Returns whether the result needs the `_id` of values, or `map` only emits it, which does no harm to a count. Returns
- * nothing if the code allows for its absence.
- */
-function useOfId(job: AnyJob, adaptedMap: string): 'needed' | 'emitted' | undefined {
-  const code = `${codeOf(sidesOf(job) ?? unwrap(job).map)}\n${adaptedMap}`
-  const field = `\\b(?:${aliasesOf(code, 'value').join('|')})\\._id\\b`
-  const declaration = new RegExp(`\\b(?:const|let|var) (\\w+)\\s*=\\s*(?:\\w+\\.)?${field}\\s*[;,\\n]`, 'g')
-  const variables = [...code.matchAll(declaration)].map(([, name]) => `(?<![.\\w])${name}\\b(?!:)`)
-  const id = `(?:${[field, ...variables].join('|')})`
-  if (isGuarded(code.replace(declaration, ''), id)) return undefined
-  const follows = (start: string) => new RegExp(start + id).test(code)
-  if (sidesOf(job)) return follows('(?:=>|\\breturn)\\s*(?:[\\w.]|String\\()*') ? 'needed' : undefined
-  const inKey = `\\b(?:${aliasesOf(code, 'emit').join('|')})\\((?:\\([^()]*\\)|[^,);]|,(?=[^[()]*\\]))*?`
-  const reduce = codeOf(unwrap(job).reduce)
-  const returnsValues = new RegExp(`(?:=>|\\breturn)\\s*\\[\\.{3}${parametersOf(reduce)[1]}\\](?![.[])`).test(reduce)
-  const collectsValues = /\bSet\(|\.join\(/.test(reduce)
-  if (follows(inKey) || (collectsValues && follows(`${inKey},\\s*[\\w.]*`))) return 'needed'
-  if (!follows(`${inKey},[^);]*`)) return undefined
-  return returnsValues ? 'needed' : 'emitted'
-}
-
-/** If `map` relies on the `_id` of values, returns a function that reports whether a record's value has one. */
-export function idObserverOf(
-  job: AnyJob,
-  context: TaskContext,
-  adaptedMap: string,
-): ((record: InputRecord) => void) | undefined {
-  const use = useOfId(job, adaptedMap)
-  if (use === undefined) return undefined
-  const reported = new Set<Finding>()
-  return ({ value }) => {
-    const finding = '_id' in Object(value) ? 'has id' : 'no id'
-    if (!reported.has(finding)) report(context, finding, job.name, use)
-    reported.add(finding)
-  }
-}
-
 /** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its numbers. */
 export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
+  if (typeof value === 'string' && value.startsWith('0[object Object]')) return ['added objects']
   if (!json.includes('null') && !json.includes('{}')) return ['sound']
   const findings = new Set<Finding>()
   JSON.stringify(value, (name, part) => {

@@ -6,8 +6,9 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import { keyListMistake, report } from './column-findings.js'
 import type { AnyJob, TaskContext } from './job.js'
+import { joinFunctionOf } from './join.js'
 import { unwrap } from './mistakes.js'
-import { codeOf, parametersOf, restParameterOf, withoutLogging } from './source-text.js'
+import { aliasesOf, codeOf, parametersOf, restParameterOf, withoutLogging } from './source-text.js'
 
 /** A function that gets the third argument of `reduce`. */
 export interface Receiver {
@@ -40,7 +41,10 @@ export function reduceCallOf<Context extends TaskContext>(
   const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
   const { isFlag, isList, hasKeys, mayNeedList } = habitsOf(code)
   const lacksKey = /^(?:[\w\s]*\(values\)|values\s*=>)[\s\S]*\bvalues\.length/.test(own)
-  if (lacksKey || (!isFlag && isList && hasKeys)) report(context, 'key list', job.name)
+  const isSumOfList = unwrap(job).reduce.length === 1 && /^_?sum$/.test(unwrap(job).reduce.name)
+  if (lacksKey || isSumOfList || (!isFlag && isList && hasKeys)) report(context, 'key list', job.name)
+  if (readsKeyPart(unwrap(job))) report(context, 'key part', job.name)
+  if (!isFlag && job.combine !== undefined) checkCombinedCount(job, context)
   if (!isFlag) return { argumentFor: () => context, prepare }
   const isAlsoContext = receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
   const isFalse = job.combine === undefined && !mayNeedList && !isAlsoContext
@@ -59,15 +63,42 @@ export function reduceCallOf<Context extends TaskContext>(
   }
 }
 
+/** Whether `reduce` takes a key for the object or the array that `map` has turned into JSON. */
+function readsKeyPart({ map, reduce, keys }: AnyJob): boolean {
+  const code = withoutLogging(codeOf(reduce))
+  const [key] = parametersOf(code)
+  if (keys === 'bytes' || !/\bemit\(\s*JSON\.stringify\(/.test(codeOf(map)) || /parse|typeof/i.test(code)) return false
+  const body = code.slice(code.indexOf(')') + 1)
+  // Any other mention may declare or assign a variable of the same name.
+  if (new RegExp(`(?<![.\\w]|\\bemit\\()${key}\\b(?![.[])`).test(body)) return false
+  const parts = body.matchAll(new RegExp(`(?<![.\\w])${key}(?:\\.(\\w+)\\b|\\[\\d\\])(?!\\s*[=!?|])`, 'g'))
+  return [...parts].some(([, name]) => name === undefined || !(name in String.prototype))
+}
+
+/** Reports if the number of values is a result or a divisor, rather than the bound of a loop. */
+function checkCombinedCount(job: AnyJob, context: TaskContext): void {
+  const code = withoutLogging(codeOf(unwrap(job).reduce))
+  const [, values] = parametersOf(code)
+  const count = `(?:=>|\\breturn|\\b(?:count|n):|/)\\s*(?:${values}|(\\[\\.{3}${values}\\]))\\.length\\s*(?:[;,})\\n]|$)`
+  const [found, copy] = new RegExp(count).exec(code) ?? []
+  if (found === undefined || new RegExp(`\\b${values}\\s*=[^=]`).test(code)) return
+  // Programs for 0.3.0 can count only a copy, and are right as long as nothing is combined.
+  report(context, copy === undefined ? 'combined count' : 'counted copy', job.name)
+}
+
 /**
- * Numbers may be items to count or counts to add, and arrays may be items to list or lists to join. The code is the
- * same for both meanings, so a guess would give one of them a wrong result.
+ * Numbers may be items to count or counts to add, and arrays may be items to list or lists to join. Tables of numbers
+ * are alike. The code is the same for both meanings, so a guess would give one of them a wrong result.
  */
 function ambiguityCheckOf(code: string): ReduceCall<never>['prepare'] {
   const mistake = 'the values fit both branches of `rereduce`: remove the flag, and keep the branch that you mean'
   if (yieldsCount.test(code)) return requireEach((value) => typeof value !== 'number' || value === 1, mistake)
-  const [whenTrue, otherwise] = branchesOf(code).map((each) => /\.(?:flat|flatten|flatMap|concat)\b/.test(each))
-  return whenTrue && !otherwise ? requireEach((value) => !Array.isArray(value), mistake) : undefined
+  const [whenTrue, otherwise] = branchesOf(code)
+  const onlyIfTrue = (pattern: RegExp): boolean => pattern.test(whenTrue) && !pattern.test(otherwise)
+  if (onlyIfTrue(/\.(?:flat|flatten|flatMap|concat)\b|\[1\]/))
+    return requireEach((value) => !Array.isArray(value), mistake)
+  if (!onlyIfTrue(/\w in \w|\bObject\.(?:keys|entries)\(/)) return undefined
+  return requireEach((value) => value !== Object(value) || !Object.values(value!).every(Number.isFinite), mistake)
 }
 
 /** Separates the branches for a true flag from the remaining code, if they come first. */
@@ -151,7 +182,7 @@ function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNe
     mentionsKey('\\s*=[^=]') || body.includes(`isArray(${first})`) || body.includes(`typeof ${first}`)
   // A test for emptiness has the same result for a key as for a list.
   const length = `(?<!(?:!|if\\s*\\()${first})\\??\\.length(?!\\s*(?:[=!]==?|>)\\s*0)`
-  const isList = mentionsKey(`(?:${length}|\\[\\w+\\]\\[|(?<=\\bsize\\(${first}))`) && !acceptsOneKey
+  const isList = mentionsKey(`(?:${length}|\\[\\w+\\]\\[|(?<=(?:\\bsize\\(|\\]\\s*of )${first}))`) && !acceptsOneKey
   // The branch for false may need a list of keys, also in a helper that gets the flag.
   const mayNeedList =
     isList ||
@@ -189,11 +220,12 @@ function needsArray(code: string): boolean {
 
 /** Call it if `reduce` has had keys, and no output. Reports if its code could never have any. */
 export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
-  const code = codeOf(unwrap(job).reduce)
+  const code = codeOf(joinFunctionOf(job) ?? unwrap(job).reduce)
   const [head, third] =
     /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*(?:,\s*(?:(\w+)|\{[\w\s,:]*\})\s*)?)?\)\s*(?:=>\s*)?(?=\{)/.exec(code) ?? []
-  if (head === undefined || /\b(?:emit|arguments|native code)\b/.test(code)) return
+  if (head === undefined) return
   const body = code.slice(head.length)
+  if (new RegExp(`\\b(?:${aliasesOf(head, 'emit').join('|')}|arguments|native code)\\b`).test(body)) return
   const passesContext = third !== undefined && !habitsOf(code).isFlag && new RegExp(`\\b${third}\\b(?!\\.)`).test(body)
   // A function that ends by throwing is a validation, which needs no result.
   if (!passesContext && !/\breturn\b|\bthrow\b[^;\n]*[;\s]*$/.test(ownStatementsOf(body)))

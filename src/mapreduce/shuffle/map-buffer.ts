@@ -180,7 +180,10 @@ export function requireKey(key: JobKey, bytesAsKeys: boolean): void {
     : typeof key === 'string'
       ? `${quote(key)} ${unpairedSurrogate}`
       : `must be a string, because the job does not set keys: 'bytes', got ${describe(key)}`
-  const advice = Array.isArray(key) && !bytesAsKeys ? ': to group by several fields, emit JSON.stringify(fields)' : ''
+  const advice =
+    key === Object(key) && !isByteArray(key) && !bytesAsKeys
+      ? ': to group by several fields, emit JSON.stringify(fields)'
+      : ''
   throw new InvalidArgumentError(`emit: the key ${problem}${advice}`, 'INVALID_KEY')
 }
 

@@ -11,12 +11,14 @@ import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
+import { idObserverOf } from '../api/id-mistakes.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
 import {
+  checkGlobalEmit,
   checkInspection,
   checkMapResult,
   checkMisread,
-  idObserverOf,
+  checkShadowing,
   misreadListeners,
   unwrap,
   watchingFields,
@@ -73,7 +75,11 @@ export class RecordLoop {
         return
       }
       observeId?.(record)
-      if (isFirst) checkInspection(job, record)
+      if (isFirst) {
+        checkInspection(job, record)
+        checkShadowing(job, context, record)
+        checkGlobalEmit(job, context)
+      }
       if (skipBadRecords > 0) return this.#mapOrSkip(record)
       const result = job.map.call(this.#self, record, context)
       if (result !== undefined) checkMapResult(job, result)

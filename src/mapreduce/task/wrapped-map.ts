@@ -1,6 +1,6 @@
 /**
  * Finds a map function of MongoDB or CouchDB that `map` only adapts, as in `oldMap.call(value, emit)`, so that
- * mistakes.ts sees its code.
+ * id-mistakes.ts sees its code.
  *
  * Invariant: only a call that is the whole body of `map` counts, because other code could change the document first.
  */

@@ -192,6 +192,44 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'id-in-couch-map': [adapted('old(value, emit)', '(d, e) => e(d.customer, d._id)'), /the record's key/],
   'id-from-adapter': [adapted('old.call({ ...value, _id: value.at }, emit)', mongoMap), 3],
   'id-in-result': [`${mapDoc("emit('ada', { id: doc.value._id })")}, reduce: (k, v) => [...v]`, /the record's key/],
+  'this-with-label': [withId("emit('ada', { total: this.total, most: doc.total })"), /record's value/],
+  'record-with-label': [`${mapDoc('emit(doc.value.customer, { total: doc.total })')}, ${reduce}`, /record's value/],
+  'this-in-variable': [withId("var n = 1, total = this.total; emit('ada', total)"), /record's value/],
+  'leftover-guard': [withId("if (!this.total) return; emit('ada', doc.total)"), /record's value/],
+  'fallback-in-steps': [
+    `${mapDoc("let n = doc.total; if (!n) n = doc.value.total; emit('ada', n + doc.value.total)")}, reduce: (k, v) => v[0]`,
+    20,
+  ],
+  'fallback-to-document': [
+    `${mapDoc("if (doc.total) emit('ada', doc); else emit('ada', doc.value)")}, reduce: (k, v) => v[0].total`,
+    10,
+  ],
+  'unused-field': [`map({ total, value }, { emit }) { emit(value.customer, 1) }, ${reduce}`, 3],
+  'logged-field': [`${mapDoc('const log = String; log(doc.total); emit(doc.value.customer, 1)')}, ${reduce}`, 3],
+  'this-name': [`${mapDoc('emit(this.name, 1)')}, ${reduce}`, /record's value/],
+  'this-value': [withId('emit(doc.customer, this.value)'), /record's value/],
+  'words-of-text': [`${mapDoc("for (const word of doc.text.split(' ')) emit(word, 1)")}, ${reduce}`, /record's value/],
+  'search-in-text': [`${mapDoc("if (doc.text.includes('tea')) emit('ada', 1)")}, ${reduce}`, 3],
+  source: [`${mapDoc('if (doc.source) emit(doc.source, 1)')}, ${reduce}`, /record's value/],
+  'sum-of-documents': [`${mapDoc("emit('ada', doc.value)")}, reduce: (k, v) => 0 + v[0]`, /adds up objects/],
+  'id-in-filter': [withId("if (/^1/.test(doc._id)) emit('ada', 1)"), /the record's key/],
+  'id-in-passed-filter': [withId("if (doc._id === undefined) emit('ada', 1)"), 3],
+  'id-in-reduce': [`${mapDoc("emit('ada', doc.value)")}, reduce: (k, v) => v.map((d) => d._id)`, /the record's key/],
+  'id-with-label': [`${mapDoc("emit('ada', { id: doc.value._id })")}, reduce: (k, v) => [v[0].id]`, /the record's key/],
+  'id-with-unused-label': [`${mapDoc("emit('ada', { id: doc.value._id, n: 4 })")}, reduce: (k, v) => v[0].n`, 4],
+  'count-after-combine': [`${map}, combine: (a, b) => a + b, reduce: (k, v) => v.length`, /partial results/],
+  'loop-after-combine': [`${map}, combine: (a, b) => b, reduce: (k, v) => v[v.length - 1]`, 30],
+  'part-of-key': [`${mapDoc('emit(JSON.stringify({ n: 1 }), 1)')}, reduce: (key) => [key.n]`, /JSON.parse/],
+  'text-of-key': [`${mapDoc('emit(JSON.stringify([1]), 1)')}, reduce: (key, v, c) => c.emit('ada', key.length)`, 3],
+  'sum-as-reduce': [`${map}, reduce: function sum(v) { return 0 + v[0] }`, /reduce\(key, values\)/],
+  'loop-over-keys': [`${map}, reduce(keys) { for (const [key, id] of keys) return [id] }`, /list of keys/],
+  'no-return-with-emit': [`${map}, reduce(k, v, { emit }) { v.length }`, /add `return`/],
+  'items-or-tables': [
+    `${mapDoc("emit('ada', { tea: 1 })")}, reduce: (k, v, re) => re ? Object.keys(v[0]) : v[0]`,
+    /both branches/,
+  ],
+  'caught-emit': [`map({ value }) { try { emit(value.customer, 1) } catch {} }, ${reduce}`, /not a global/],
+  'optional-this': [withId("if (this?.total && this.total !== doc.total) return; emit('ada', 1)"), 3],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
@@ -212,6 +250,9 @@ describe('a job over orders', () => {
       const order = {
         customer: 'ada',
         name: 'tea',
+        text: 'green tea',
+        source: 'web',
+        value: 1,
         total,
         day: total < 30 ? 1 : null,
         at: `2026-03-01T08:${total}:00Z`,
@@ -254,6 +295,11 @@ describe('a job over orders', () => {
   it('warns which branch of `rereduce` runs', async () => {
     expect((await run('rereduce', toArray())).warnings).to.match(/always false/)
     expect((await run('flag-with-equal-branches', toArray())).warnings).to.match(/always true/)
+  })
+
+  it('warns about a shadowed field, and about a count after combine', async () => {
+    expect((await run('own-name', toArray())).warnings).to.match(/`this.name` is not the field/)
+    expect((await run('unused-combine', toArray())).warnings).to.match(/counts partial results/)
   })
 
   it('warns about NaN beside other numbers', async () => {
@@ -321,4 +367,34 @@ describe('a job over orders', () => {
     for (const where of ["at>='2026-03-01'", 'customer="ada,bob"', 'customer=Doe, Jane', 'total>"15"'])
       expect(await warningsOf(where), where).to.equal('')
   })
+})
+
+describe('a join that replaces a view', () => {
+  const sides = (key: string) =>
+    `left: ({ value }) => value.total ? value.customer : undefined, right: ({ key, value }) => value.name ? ${key} : undefined`
+  const joins = {
+    right: [`${sides('key')}, join(order) { return order.total }`, /^undefined$/, 10],
+    id: [`${sides('value._id')}, join: (order) => order.total`, /the record's key/, 'good'],
+    'no-return': [`${sides('key')}, join(order, customer) { order.name = customer.name }`, /add `return`/, 'good'],
+  } as const
+  let own: OwnJobs
+  before(async () => {
+    own = await openWithJobs(
+      Object.fromEntries(Object.entries(joins).map(([name, [text]]) => [name, text])),
+      'defineJoin',
+    )
+    await own.store.kv.view('shop/').put('1', { customer: 'ada', total: 10 })
+    await own.store.kv.view('shop/').put('ada', { name: 'Ada' })
+  })
+  after(() => own.close())
+
+  for (const [job, [, failure, value]] of Object.entries(joins))
+    it(`leaves the value ${value} with the definition "${job}"`, async () => {
+      const view = own.store.kv.view(`${job}/`)
+      await view.put('ada', 'good')
+      const input = fromKv(own.store.kv.view('shop/'))
+      const run = own.store.mapReduce({ job, input, output: toKv(view, { mode: 'replace' }) })
+      expect(`${await failureOf(run.result())}`).to.match(failure)
+      expect((await view.get('ada'))?.value).to.equal(value)
+    })
 })
