@@ -92,7 +92,8 @@ export class FilterMapper {
     // Values are not combined if the job sorts them.
     if (job.combine === undefined || job.sortValues !== undefined) return this.#write(text, value)
     const copy = checkedCopy(value, key)
-    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(buffered.get(text), copy, key), copy) : copy)
+    const left = buffered.get(text)
+    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(left, copy, key), left, copy) : copy)
     if (buffered.size >= maxBufferedKeys) this.#flush()
   }
 

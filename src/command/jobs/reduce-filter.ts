@@ -240,7 +240,7 @@ function* splitLines(chunks: Chunks): Generator<Line, undefined> {
 /** Sorts the values of each key by the job's `sortValues`, in bounded memory. External engines sort only by key. */
 export function* sortValues(
   job: AnyJob,
-  groups: Iterable<Group>,
+  groups: Iterable<readonly [key: JobKey, values: Iterable<unknown>]>,
   directory: string,
   memoryBytes?: number,
 ): Generator<Group> {

@@ -6,6 +6,7 @@
  * takeover. The conclusions therefore do not depend on how the input was split.
  */
 import type { TaskContext } from './job.js'
+import { textSumMistake } from './text-sum.js'
 
 /**
  * - `present`, `absent`: a record has the column, or lacks it.
@@ -19,8 +20,8 @@ import type { TaskContext } from './job.js'
  * - `misread`: `map` looks for a field on the record. `content`: the job then reads that record's value.
  * - `shadowed`: `map` reads a property of the job or the record that the value has too.
  * - `counted copy`: `reduce` counts a copy of its values, which `combine` may have merged.
- * - `added objects`: a result is the text that a sum of objects gives.
- * - `has id`, `no id`: `map` reads `value._id`, which a record has, or lacks.
+ * - `gap`: a result for a view of JSON contains null or an empty object.
+ * - `has id`: a record has the `_id` that the job reads. `IdFinding` lists what follows if a record lacks it.
  * - `rereduce`: the job takes its third argument for that flag of CouchDB. The example is its truth value.
  */
 export type Finding =
@@ -30,10 +31,10 @@ export type Finding =
   | 'content'
   | 'shadowed'
   | 'counted copy'
-  | 'added objects'
+  | 'gap'
   | keyof typeof mistakes
   | 'has id'
-  | 'no id'
+  | IdFinding
   | 'self join'
   | 'sound'
   | 'present'
@@ -45,6 +46,8 @@ export type Finding =
   | Warned
   | `${'like' | 'unlike'} ${ValueKind}`
   | `${'equal' | 'loose'} ${string}`
+/** The result needs the missing `_id`, or is wrong if it is empty or has a gap, or only deserves a warning. */
+export type IdFinding = 'needs id' | 'tests id' | 'emits id' | 'reads id'
 export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
 type Warned = '.?' | keyof typeof problems | keyof typeof joinProblems
 
@@ -79,6 +82,8 @@ const mistakes = {
   'key list': keyListMistake,
   'key part': 'reduce gets its key as text: read its parts from JSON.parse(key)',
   'combined count': 'after combine, values.length counts partial results: emit a count, and add it up',
+  'text sum': `In reduce, ${textSumMistake}`,
+  'field of values': 'reduce gets all values of a key, and not one result: read the field from each of them',
   'only shadowed':
     "map reads `name`, `text` or `source` from the job or the record, instead of a field of the record's value",
 }
@@ -134,9 +139,8 @@ export class ColumnFindings {
   doubtOf(isEmpty: boolean): string | undefined {
     for (const found of this.#columns.values()) {
       for (const [finding, message] of Object.entries(mistakes)) if (finding in found) return message
-      const needsId = found['no id'] === 'needed' || (found['no id'] === 'tested' && isEmpty)
+      const needsId = 'needs id' in found || ('tests id' in found && isEmpty) || ('emits id' in found && 'gap' in found)
       if (needsId && !('has id' in found)) return idMistake
-      if ('added objects' in found && !('sound' in found)) return 'reduce adds up objects: add up one of their fields'
       if ('misread' in found && !('content' in found))
         return `map looks for "${found.misread}" on the record or on this, instead of a field of the record's value: write map({ key, value }, { emit })`
     }
@@ -153,7 +157,7 @@ export class ColumnFindings {
           return `Results of the job ${name} contain NaN or Infinity, which is stored as null: see key ${example}`
         if (finding === 'rereduce')
           return `In the job ${name}, \`rereduce\` is ${example}, but reduce always gets one key and all of its values: remove that parameter, and keep the branch that fits the values`
-        if (finding === 'no id' && example !== 'needed' && !('has id' in found)) return idMistake
+        if (/^(?:tests|emits|reads) id$/.test(finding) && !('has id' in found)) return idMistake
         if (finding === 'counted copy') return `In the job ${name}, ${mistakes['combined count']}`
         if (finding === 'shadowed')
           return `In the job ${name}, \`${example}\` is not the field with that name in the record's value`

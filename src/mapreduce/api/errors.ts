@@ -143,3 +143,12 @@ function copyOf({ name, message, code, stack, json }: CauseRecord): unknown {
     return message
   }
 }
+
+/** Appends the manual's page to a message that is typical of a job from MongoDB or CouchDB. */
+export function withConversionAdvice(message: string): string {
+  const isTypical =
+    /\b(?:emit|sum) is not defined|\bArray\.(?:sum|avg) is not|"_(?:sum|count|stats)"|`(?:finalize|query|scope)`/.test(
+      message,
+    )
+  return isTypical ? `${message} (see docs/jobs/job-limits.md#jobs-from-mongodb-and-couchdb)` : message
+}

@@ -3,33 +3,63 @@
  *
  * Invariant: nothing fails if any value of the input has an `_id`, or if the code allows for its absence.
  */
-import { type Finding, report } from './column-findings.js'
-import type { AnyJob, InputRecord, TaskContext } from './job.js'
+import { isBytes } from '../../base/bytes.js'
+import { type Finding, type IdFinding, report } from './column-findings.js'
+import type { AnyJob, InputRecord, JobKey, MapContext } from './job.js'
 import { sidesOf } from './join.js'
 import { unwrap } from './mistakes.js'
 import { aliasesOf, codeOf, isGuarded, parametersOf, withoutLogging } from './source-text.js'
 
-/** The result needs the `_id`, or a filter tests it, or `map` only emits it, which does no harm to a count. */
-type Use = 'needed' | 'tested' | 'emitted' | undefined
+/** What a record without an `_id` proves at once, and what it proves if `map` then emits `undefined`. */
+interface Use {
+  readonly always?: IdFinding | undefined
+  readonly ifEmitted?: IdFinding
+}
 
-/** If the job relies on the `_id` of values, returns a function that reports whether a record's value has one. */
+export interface IdObserver {
+  /** Call it before each call of `map`. */
+  readonly onRecord: (record: InputRecord) => void
+  /** The context for `map`. */
+  readonly context: MapContext<JobKey, unknown>
+}
+
+/** Returns an observer of the job's records and pairs, if the job reads the `_id` of values. */
 export function idObserverOf(
   job: AnyJob,
-  context: TaskContext,
+  context: MapContext<JobKey, unknown>,
   adaptedMap: string,
-): ((record: InputRecord) => void) | undefined {
+): IdObserver | undefined {
   const { map, reduce } = unwrap(job)
   const sides = sidesOf(job)
-  const use = sides
+  const { always, ifEmitted } = sides
     ? useInJoin([sides].flat())
     : useInJob(`${codeOf(map)}\n${adaptedMap}`, withoutLogging(codeOf(reduce)))
-  if (use === undefined) return undefined
+  if (always === undefined && ifEmitted === undefined) return undefined
   const reported = new Set<Finding>()
-  return ({ value }) => {
-    const finding = '_id' in Object(value) ? 'has id' : 'no id'
-    if (!reported.has(finding)) report(context, finding, job.name, use)
+  const note = (finding: Finding | undefined): void => {
+    if (finding === undefined || reported.has(finding)) return
     reported.add(finding)
+    report(context, finding, job.name)
   }
+  const emit: typeof context.emit = (...pair) => {
+    context.emit(...pair)
+    if (ifEmitted === undefined || reported.has('has id') || !hasUndefined(pair[1])) return
+    note(ifEmitted === 'emits id' && !leavesGap(pair[1]) ? 'reads id' : ifEmitted)
+  }
+  return { onRecord: ({ value }) => note('_id' in Object(value) ? 'has id' : always), context: { ...context, emit } }
+}
+
+const partsOf = (value: unknown): unknown[] =>
+  typeof value === 'object' && value !== null && !isBytes(value) ? Object.values(value) : []
+
+const hasUndefined = (value: unknown): boolean => value === undefined || partsOf(value).some(hasUndefined)
+
+/** Whether `undefined` becomes null or empties an object. A property that is only left out may be optional. */
+function leavesGap(value: unknown): boolean {
+  const parts = partsOf(value)
+  const present = parts.filter((part) => part !== undefined)
+  const isGap = present.length < parts.length && (Array.isArray(value) || present.length === 0)
+  return value === undefined || isGap || present.some(leavesGap)
 }
 
 const anyAliasOf = (code: string, property: string): string => `\\b(?:${aliasesOf(code, property).join('|')})`
@@ -48,7 +78,7 @@ function useInJoin(sides: readonly unknown[]): Use {
     const { id, isOptional } = findId(code)
     return !isOptional && new RegExp(`(?:=>|\\breturn|\\?)\\s*(?:[\\w.]|String\\()*${id}`).test(code)
   })
-  return isKey ? 'needed' : undefined
+  return isKey ? { always: 'needs id' } : {}
 }
 
 function useInJob(map: string, reduce: string): Use {
@@ -56,21 +86,24 @@ function useInJob(map: string, reduce: string): Use {
   const emit = `${anyAliasOf(map, 'emit')}\\(`
   const inKey = `${emit}(?:\\([^()]*\\)|[^,);]|,(?=[^[()]*\\]))*?`
   const find = (pattern: string) => new RegExp(pattern).exec(map)
-  if (!map.includes('_id'))
+  if (!/\b_id\b/.test(map))
     return find(`${inKey},\\s*[\\w.]*${anyAliasOf(map, 'value')}\\)`) && needsField(reduce, '_id')
-      ? 'needed'
-      : undefined
+      ? { always: 'needs id' }
+      : {}
   // A negation or an alternative can let a value without an `_id` pass.
   const condition = '[^!|;{}\\n]*'
   const tested = find(`\\bif\\s*\\(${condition}${id}(?!\\s*\\?\\?)${condition}\\)[\\s{]*[\\w.]*${emit}`)
-    ? 'tested'
+    ? 'tests id'
     : undefined
-  if (isOptional) return tested
-  if (find(inKey + id) || (/\bSet\(|\.join\(/.test(reduce) && find(`${inKey},\\s*[\\w.]*${id}`))) return 'needed'
-  const [emitted, label] = find(`${inKey},[^);]*?(?:(\\w+):\\s*[\\w.]*)?${id}`) ?? []
-  if (emitted === undefined) return tested
-  const returnsValues = new RegExp(`(?:=>|\\breturn)\\s*\\[\\.{3}${parametersOf(reduce)[1]}\\](?![.[])`).test(reduce)
-  return returnsValues || (label !== undefined && needsField(reduce, label)) ? 'needed' : 'emitted'
+  // A fallback is right without an `_id`, but after any other use, the job may have dropped records.
+  const isDoubtful = find(`(?<!delete [\\w.]*)${id}`) && !find(`${id}\\s*[?|]|[?|]{2}\\s*[\\w.]*${id}`)
+  const always = tested ?? (isDoubtful ? 'reads id' : undefined)
+  if (isOptional) return { always }
+  if (find(inKey + id)) return { always: 'needs id' }
+  const [, label] = find(`${inKey},[^);]*?(\\w+):\\s*[\\w.]*${id}`) ?? []
+  const isMerged = /\bSet\(|\.join\(/.test(reduce) && find(`${inKey},\\s*[\\w.]*${id}`) !== null
+  const isNeeded = isMerged || (label !== undefined && needsField(reduce, label))
+  return { always, ifEmitted: isNeeded ? 'needs id' : 'emits id' }
 }
 
 /** Whether `reduce` reads a field of its values, by index, in a loop or in a callback, and has no fallback. */

@@ -13,6 +13,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { RecordKind } from './data-formats.js'
+import { withConversionAdvice } from './errors.js'
 import type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord } from './views.js'
 
 /** A key that a job emits and receives in `reduce`: a string, or bytes if the job sets `keys: 'bytes'`. */
@@ -243,7 +244,7 @@ export function defineJob<
   try {
     checkPart(partTable.definition, definition, 'the definition')
   } catch (error) {
-    reject(messageOf(error))
+    reject(withConversionAdvice(messageOf(error)))
   }
   if (!isJobName(definition.name))
     reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')

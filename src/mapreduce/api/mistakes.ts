@@ -83,7 +83,7 @@ export function checkMisread(job: AnyJob, context: TaskContext, misread: InputRe
   if (reads === 0 && !content.test(code)) {
     report(context, 'misread', job.name, field)
     onContentRead(misread, () => report(context, 'content', job.name))
-  } else if (!hasDefault && (count(direct) > 0 || count(`(?<![.\\w'"])${name}(?!\\s*:)`) > 1)) {
+  } else if (!hasDefault && (count(`\\.${name}`) > 0 || count(`(?<![.\\w'"])${name}(?!\\s*:)`) > 1)) {
     if (onFieldRead(misread.value as object, field, () => report(context, 'content', field)))
       report(context, 'misread', field, field)
   }
@@ -171,9 +171,8 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
     )
 }
 
-/** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its numbers. */
+/** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its content. */
 export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
-  if (typeof value === 'string' && value.startsWith('0[object Object]')) return ['added objects']
   if (!json.includes('null') && !json.includes('{}')) return ['sound']
   const findings = new Set<Finding>()
   JSON.stringify(value, (name, part) => {
@@ -185,5 +184,8 @@ export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
       'INVALID_VALUE',
     )
   })
-  return findings.size === 0 ? ['sound'] : [...findings]
+  if (findings.size === 0) findings.add('sound')
+  // Both may also be part of a string.
+  if (/null|\{\}/.test(json.toString().replace(/"(?:\\.|[^\\"])*"/g, ''))) findings.add('gap')
+  return [...findings]
 }

@@ -164,6 +164,9 @@ export function toKv(
   options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined },
   viewOptions?: ToViewOptions,
 ) {
+  // Without its range, `replace` would delete the whole view.
+  if (viewOptions?.mode === 'replace' && boundNames.some((name) => name in Object(arguments[2])))
+    throw new InvalidArgumentError("toKv takes the range beside the mode, as in `{ mode: 'replace', prefix }`")
   checkSurplus('toKv', 2, arguments)
   const declaration = declarationOf(options)
   if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
@@ -173,6 +176,8 @@ export function toKv(
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
   return rememberOptions<KvOutput>({ kind: 'kv', prefix, overwrite }, options)
 }
+
+const boundNames = ['prefix', 'gt', 'gte', 'lt', 'lte'] as const
 
 function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & ViewRange<unknown>): ViewOutput {
   const { mode, ...bounds } = takeOptions(optionTable.toView, options)
@@ -186,9 +191,7 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
   const view = signatureOf(declaration, 'writes')
   const output = { kind: 'view', prefix: toBytes(prefix), view, mode, declaration } as const
   // A variable that is not set would otherwise turn one day into all days.
-  const unset = (['prefix', 'gt', 'gte', 'lt', 'lte'] as const).find(
-    (name) => name in options && bounds[name] === undefined,
-  )
+  const unset = boundNames.find((name) => name in options && bounds[name] === undefined)
   if (unset !== undefined && mode === 'replace')
     throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace keys without that bound, leave it out`)
   if (!setsOptions(bounds)) return rememberOptions(output, options)

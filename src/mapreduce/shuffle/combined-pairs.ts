@@ -7,6 +7,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { ByteBuilder } from '../../base/values/byte-builder.js'
 import { writeValue } from '../../base/values/value-codec.js'
 import type { AnyJob, JobKey } from '../api/job.js'
+import { isTextSum, textSumMistake } from '../api/text-sum.js'
 import { maxSortedKeys, prefetchKeys } from '../util/byte-order.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { KeyTable } from './key-table.js'
@@ -49,7 +50,7 @@ export class CombinedPairs implements BufferedPairs {
     if (group === groups) this.#values.push(value)
     else {
       const combined = this.#combine(this.#values[group], value, typeof key === 'string' ? key : asBuffer(key))
-      this.#values[group] = requireCombined(combined, value)
+      this.#values[group] = requireCombined(combined, this.#values[group], value)
     }
   }
 
@@ -79,9 +80,11 @@ export class CombinedPairs implements BufferedPairs {
 }
 
 /** Checks the result of `combine`. A forgotten `return` would otherwise turn all values of the key into null. */
-export function requireCombined(combined: unknown, value: unknown): unknown {
-  if (combined === undefined && value !== undefined && value !== null)
+export function requireCombined(combined: unknown, left: unknown, right: unknown): unknown {
+  if (combined === undefined && right !== undefined && right !== null)
     throw new InvalidArgumentError('combine returned nothing: it must return the combined value', 'INVALID_VALUE')
+  if (typeof combined === 'string' && isTextSum(combined, left, right))
+    throw new InvalidArgumentError(`In combine, ${textSumMistake}`, 'INVALID_VALUE')
   return combined ?? null
 }
 

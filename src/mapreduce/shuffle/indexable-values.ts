@@ -5,6 +5,7 @@
  * Invariant: values are streamed unless the job uses one of these. They are then all held in memory.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
+import { isTextSum } from '../api/text-sum.js'
 
 const advice = 'keep them with `const all = [...values]`'
 
@@ -12,6 +13,10 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
   #isRead = false
   #all: Value[] | undefined
   #position = 0
+  #beforeLast: Value | undefined
+  #last: Value | undefined
+  /** The first property that the job has looked for, and that neither an array nor an iterator has. */
+  #unknownName: string | undefined
 
   /** Reads the next value from the source. */
   protected abstract read(): IteratorResult<Value, undefined>
@@ -36,8 +41,28 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
       ? ({ done: this.#position >= all.length, value: all[this.#position] } as IteratorResult<Value, undefined>)
       : this.read()
     if (next.done) this.#isRead = true
-    else this.#position++
+    else {
+      this.#position++
+      this.#beforeLast = this.#last
+      this.#last = next.value
+    }
     return next
+  }
+
+  /** Whether a result is the text that adding the values gives. The checks are static, out of the job's sight. */
+  static haveTextSum(values: IndexableValues<unknown>, result: unknown): boolean {
+    const all = values.#all
+    return all ? isTextSum(result, all.at(-2), all.at(-1)) : isTextSum(result, values.#beforeLast, values.#last)
+  }
+
+  /**
+   * Whether `reduce` has read none of the values, but has looked for one of their fields on the whole, as MongoDB's
+   * `finalize` would. Call it when `reduce` has returned.
+   */
+  static wereTakenForOne(values: IndexableValues<unknown>): boolean {
+    const name = values.#unknownName
+    if (name === undefined || values.#position > 0 || values.#all !== undefined) return false
+    return Object.hasOwn(Object(values.#load()[0]), name)
   }
 
   /** It includes the values that have been read, so that `sum / values.length` is a mean. */
@@ -82,7 +107,11 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
       get(target, name, values: IndexableValues<unknown>) {
         const method = Object.hasOwn(Array.prototype, name) && Array.prototype[name as never]
         if (typeof method === 'function') return (...args: unknown[]) => method.apply(values.#asArray(), args)
-        if (typeof name !== 'string' || !/^\d+$/.test(name)) return Reflect.get(target, name, values)
+        if (typeof name !== 'string' || name in target) return Reflect.get(target, name, values)
+        if (!/^\d+$/.test(name)) {
+          if (#unknownName in values) values.#unknownName ??= name
+          return undefined
+        }
         const all = values.#load()
         if (Number(name) < all.length && !(name in all)) throw readTwice()
         return all[Number(name)]

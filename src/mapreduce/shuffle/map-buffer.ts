@@ -182,7 +182,7 @@ export function requireKey(key: JobKey, bytesAsKeys: boolean): void {
       : `must be a string, because the job does not set keys: 'bytes', got ${describe(key)}`
   const advice =
     key === Object(key) && !isByteArray(key) && !bytesAsKeys
-      ? ': to group by several fields, emit JSON.stringify(fields)'
+      ? ': to group by several fields, emit JSON.stringify(fields). For a view with key parts, reduce then calls emit(JSON.parse(key), value)'
       : ''
   throw new InvalidArgumentError(`emit: the key ${problem}${advice}`, 'INVALID_KEY')
 }

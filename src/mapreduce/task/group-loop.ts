@@ -5,15 +5,17 @@
  */
 
 import { asBuffer, isBytes } from '../../base/bytes.js'
+import { report } from '../api/column-findings.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
 import { unwrap } from '../api/mistakes.js'
 import { reduceCallOf } from '../api/reduce-mistakes.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
+import { IndexableValues } from '../shuffle/indexable-values.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
 import { receiversOf } from './wrapped-reduce.js'
 
-export type Group = readonly [key: JobKey, values: Iterable<unknown>]
+export type Group = readonly [key: JobKey, values: IndexableValues<unknown>]
 
 /** Reduces all groups, and resolves to their number. `failureAt` adds the key to an error. */
 export async function reduceGroups(
@@ -22,17 +24,23 @@ export async function reduceGroups(
   context: ReduceContext<JobKey, unknown>,
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
-  const { emit } = context
-  const { argumentFor, prepare } = reduceCallOf(job, context, receiversOf(unwrap(job)))
+  let current: IndexableValues<unknown>
+  function emit(...pair: Parameters<typeof context.emit>): void {
+    if (IndexableValues.haveTextSum(current, pair[1])) report(context, 'text sum', job.name)
+    context.emit(...pair)
+  }
+  const { argumentFor, prepare } = reduceCallOf(job, { ...context, emit }, receiversOf(unwrap(job)))
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.
     const key = group[0]
+    current = group[1]
     count++
     try {
-      const values = prepare ? prepare(group[1]) : group[1]
+      const values = prepare ? prepare(current) : current
       let result: unknown = job.reduce(key, values, argumentFor(values))
       if (isPromise(result)) result = await result
+      if (IndexableValues.wereTakenForOne(current)) report(context, 'field of values', job.name)
       if (result !== undefined) emit(key, result)
     } catch (cause) {
       throw failureAt(key, cause)
@@ -84,7 +92,7 @@ function* combineNeighbours(
       yield left
       leftBytes = 0
     }
-    left = leftBytes === 0 ? right : requireCombined(combine(left, right, combinedKey), right)
+    left = leftBytes === 0 ? right : requireCombined(combine(left, right, combinedKey), left, right)
     leftBytes += bytes
   }
   if (leftBytes > 0) yield left

@@ -122,8 +122,10 @@ export function entryWriter(
   const reported = new Set<Finding>()
   const toParts = (key: JobKey, value: unknown): unknown[] => {
     if (partsOf !== undefined) return partsOf(value)
-    if (typeof key === 'string' && /^\[["\d].*\]$/.test(key))
-      warn('Keys that look like JSON arrays are stored as one part: in reduce, call emit(JSON.parse(key), value)')
+    if (typeof key === 'string' && /^(?:\[["\d].*\]|\{".*\})$/.test(key))
+      warn(
+        'Keys that look like JSON are stored as one part: in reduce, emit an array, as in emit(JSON.parse(key), value)',
+      )
     return Array.isArray(key) ? key : [key]
   }
   return (key, value) => {

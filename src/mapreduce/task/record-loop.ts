@@ -11,7 +11,7 @@ import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
-import { idObserverOf } from '../api/id-mistakes.js'
+import { type IdObserver, idObserverOf } from '../api/id-mistakes.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
 import {
   checkGlobalEmit,
@@ -46,11 +46,13 @@ export class RecordLoop {
   #skipped = 0
   readonly #misread = new Set<string>()
   readonly #mapper: TaskMapper | undefined
+  readonly #idObserver: IdObserver | undefined
   /** The `this` of `map`, which in MongoDB is the document. */
   readonly #self: AnyJob
 
   constructor(options: RecordLoopOptions) {
-    this.#options = options
+    this.#idObserver = idObserverOf(options.job, options.context, adaptedMapOf(unwrap(options.job).map))
+    this.#options = { ...options, context: this.#idObserver?.context ?? options.context }
     this.#mapper = options.skipBadRecords === 0 ? mapperOf(options.job, options.context) : undefined
     this.#self = watchingFields(options.job, () => this.#current)
   }
@@ -61,7 +63,7 @@ export class RecordLoop {
     this.#records = records
     records.maySkip = (error) => this.#skip(undefined, error)
     const mapper = this.#mapper
-    const observeId = idObserverOf(job, context, adaptedMapOf(unwrap(job).map))
+    const observeId = this.#idObserver?.onRecord
     records.mapCells = mapper?.mapCells
     const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.

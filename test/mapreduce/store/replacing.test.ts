@@ -23,7 +23,7 @@ const adapted = (call: string, old: string) =>
   `map: ((old) => ({ value }, { emit }) => { ${call} })(${old}), reduce: (k, v) => new Set(v).size`
 const mongoMap = 'function (emit) { emit(this.customer, this._id) }'
 const counting = "(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"
-const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
+const habits: Record<string, [definition: string, outcome: unknown]> = {
   length: [`${map}, reduce: (key, values) => values.length`, 3],
   index: [`${map}, reduce(key, v) { let sum = 0; for (let i = 0; i < v.length; i++) sum += v[i]; return sum }`, 60],
   mean: [`${map}, reduce(key, v) { let sum = 0; for (const each of v) sum += each; return sum / v.length }`, 20],
@@ -211,7 +211,43 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'words-of-text': [`${mapDoc("for (const word of doc.text.split(' ')) emit(word, 1)")}, ${reduce}`, /record's value/],
   'search-in-text': [`${mapDoc("if (doc.text.includes('tea')) emit('ada', 1)")}, ${reduce}`, 3],
   source: [`${mapDoc('if (doc.source) emit(doc.source, 1)')}, ${reduce}`, /record's value/],
-  'sum-of-documents': [`${mapDoc("emit('ada', doc.value)")}, reduce: (k, v) => 0 + v[0]`, /adds up objects/],
+  'sum-of-documents': [`${mapDoc("emit('ada', doc.value)")}, reduce: (k, v) => 0 + v[0]`, /into text/],
+  'sum-of-objects': [`${mapDoc("emit('ada', { n: 1 })")}, reduce: (k, v) => v.reduce((a, b) => a + b)`, /into text/],
+  'sum-of-arrays': [
+    `${mapDoc("emit('ada', [doc.value.total, 1])")}, reduce(k, v, { emit }) { let n = 0; for (const a of v) n += a; emit(k, { n }) }`,
+    /into text/,
+  ],
+  'combined-objects': [
+    `${mapDoc("emit('ada', {}); emit('ada', {})")}, combine: (a, b) => a + b, ${reduce}`,
+    /into text/,
+  ],
+  'joined-arrays': [`${mapDoc("emit('ada', [1, 2])")}, reduce: (k, v) => v.join()`, '1,2,1,2,1,2'],
+  'text-of-object': [`${mapDoc("emit('ada', { text: 0 + {} })")}, reduce: (k, v) => v[0].text`, '0[object Object]'],
+  'finalize-as-reduce': [
+    `${mapDoc("emit('ada', { n: 1 })")}, reduce: (k, r) => r.n > 0 ? 1 / r.n : 0`,
+    /not one result/,
+  ],
+  'size-or-values': [`${mapDoc("emit('ada', { size: 1 })")}, reduce: (k, v) => v.size ?? [...v].length`, 3],
+  'unknown-property': [`${mapDoc("emit('ada', { n: 1 })")}, reduce: (k, v) => v.size ?? 1`, 1],
+  'alias-of-this': [withId('var self = this; emit(doc.customer, self.total)'), /record's value/],
+  'last-id': [`${mapDoc("emit('ada', doc.value._id)")}, reduce: (k, v) => v.at(-1)`, /the record's key/],
+  'id-in-list': [
+    `map({ value: { _id } }, { emit }) { emit('ada', { n: 1, ids: [_id] }) }, reduce: (k, v) => v[0]`,
+    /the record's key/,
+  ],
+  'omitted-id': [
+    `${mapDoc("emit('ada', { day: doc.value.day, old: doc.value._id })")}, reduce: (k, v) => [...v]`,
+    [{ day: 1 }, { day: 1 }, { day: null }],
+  ],
+  'id-among-others': [
+    `${mapDoc("emit('ada', [doc.value._id, 1].find(Boolean))")}, reduce: (k, v) => [...v]`,
+    [1, 1, 1],
+  ],
+  'counted-id-beside-text': [`${mapDoc("emit('ada', doc.value._id)")}, reduce: (k, v) => 'null ' + v.length`, 'null 3'],
+  'other-id': [`${mapDoc("emit('ada', doc.value.shop_id)")}, reduce: (k, v) => [v[0]]`, [null]],
+  'id-of-some': [withId("const id = doc.day ? doc._id : 'ada'; if (id) emit(id, 1)"), 1],
+  'global-emit': [`map() { emit('ada', 1) }, ${reduce}`, /job-limits.md#jobs-from/],
+  'built-in-reduce': [`${map}, reduce: '_sum'`, /job-limits.md#jobs-from/],
   'id-in-filter': [withId("if (/^1/.test(doc._id)) emit('ada', 1)"), /the record's key/],
   'id-in-passed-filter': [withId("if (doc._id === undefined) emit('ada', 1)"), 3],
   'id-in-reduce': [`${mapDoc("emit('ada', doc.value)")}, reduce: (k, v) => v.map((d) => d._id)`, /the record's key/],
@@ -274,7 +310,7 @@ describe('a job over orders', () => {
       expect(`${await failureOf(run(name, toKv(view, replace)))}`).to.match(
         outcome instanceof RegExp ? outcome : /^undefined$/,
       )
-      expect((await view.get('ada'))?.value).to.equal(outcome instanceof RegExp ? 'good' : outcome)
+      expect((await view.get('ada'))?.value).to.deep.equal(outcome instanceof RegExp ? 'good' : outcome)
     })
 
   it('runs a reduce without a result for its effects, if it replaces nothing', async () => {
@@ -300,6 +336,15 @@ describe('a job over orders', () => {
   it('warns about a shadowed field, and about a count after combine', async () => {
     expect((await run('own-name', toArray())).warnings).to.match(/`this.name` is not the field/)
     expect((await run('unused-combine', toArray())).warnings).to.match(/counts partial results/)
+  })
+
+  it('warns about a missing `_id` that may be optional, unless the job has a fallback', async () => {
+    for (const job of ['omitted-id', 'id-of-some'])
+      expect((await run(job, toArray())).warnings, job).to.deep.equal([
+        `No value has the field "_id": use the record's key`,
+      ])
+    for (const job of ['id-as-fallback', 'other-id'])
+      expect((await run(job, toArray())).warnings, job).to.deep.equal([])
   })
 
   it('warns about NaN beside other numbers', async () => {
@@ -338,6 +383,7 @@ describe('a job over orders', () => {
     expect(() => toKv(view, { ...replace, prefix: undefined })).to.throw('is undefined')
     expect(() => toKv(view, { ...replace, gte: [2], lt: [1] })).to.throw('empty')
     expect(() => toKv(view, { ...replace, gte: [2], lt: undefined })).to.throw('is undefined')
+    expect(() => Reflect.apply(toKv, null, [view, replace, { prefix: [2] }])).to.throw('beside the mode')
     expect(() => toKv(view, { mode: 'merge', prefix: [2] })).to.throw('replace')
   })
 
