@@ -70,10 +70,6 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
     return this.#isRead ? this.#position : this.#load().length
   }
 
-  get [Symbol.isConcatSpreadable](): boolean {
-    return true
-  }
-
   /** These two never throw, because a job may only be logging. */
   toJSON(): unknown {
     return this.#hasAll ? this.#load() : this
@@ -105,6 +101,8 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
     // Only properties that the class lacks reach this proxy, so it costs other jobs nothing.
     const fallback: ProxyHandler<object> = {
       get(target, name, values: IndexableValues<unknown>) {
+        // As a real property of any object, this would make V8 slow down every `concat` in the process.
+        if (name === Symbol.isConcatSpreadable) return true
         const method = Object.hasOwn(Array.prototype, name) && Array.prototype[name as never]
         if (typeof method === 'function') return (...args: unknown[]) => method.apply(values.#asArray(), args)
         if (typeof name !== 'string' || name in target) return Reflect.get(target, name, values)
