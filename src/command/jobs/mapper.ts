@@ -9,6 +9,7 @@ import { checkedCopy } from '../../base/values/value-check.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { isJoin } from '../../mapreduce/api/join.js'
+import { checkedCombineOf } from '../../mapreduce/api/reduce-mistakes.js'
 import { faultMessages } from '../../mapreduce/formats/csv.js'
 import { RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
 import type { ReadOptions } from '../../mapreduce/formats/entry.js'
@@ -37,12 +38,14 @@ export class FilterMapper {
   readonly #readOptions: ReadOptions
   readonly #loop: RecordLoop
   readonly #buffered = new Map<string, unknown>()
+  readonly #combine: AnyJob['combine']
   #lastKey: string | undefined
   #hasEmitted = false
 
   constructor(options: MapperOptions) {
     const { job, filter, part } = options
     this.#options = options
+    this.#combine = checkedCombineOf(job)?.bind(job)
     this.#readOptions = { ...readOptionsOf(job, filter.context.params), partOffset: part && (part.offset ?? 0) }
     this.#loop = new RecordLoop({
       ...options,
@@ -90,10 +93,10 @@ export class FilterMapper {
     this.#hasEmitted = true
     const text = encodeKey(key)
     // Values are not combined if the job sorts them.
-    if (job.combine === undefined || job.sortValues !== undefined) return this.#write(text, value)
+    if (this.#combine === undefined || job.sortValues !== undefined) return this.#write(text, value)
     const copy = checkedCopy(value, key)
     const left = buffered.get(text)
-    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(left, copy, key), left, copy) : copy)
+    buffered.set(text, buffered.has(text) ? requireCombined(this.#combine(left, copy, key), left, copy) : copy)
     if (buffered.size >= maxBufferedKeys) this.#flush()
   }
 

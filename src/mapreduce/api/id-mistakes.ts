@@ -86,17 +86,21 @@ function useInJob(map: string, reduce: string): Use {
   const emit = `${anyAliasOf(map, 'emit')}\\(`
   const inKey = `${emit}(?:\\([^()]*\\)|[^,);]|,(?=[^[()]*\\]))*?`
   const find = (pattern: string) => new RegExp(pattern).exec(map)
-  if (!/\b_id\b/.test(map))
+  // The `_id` of a nested object and one that is being removed do not count.
+  if (!find(`${id}|(?<![.\\w])_id\\b(?!\\s*:\\s*(?:undefined|void))`))
     return find(`${inKey},\\s*[\\w.]*${anyAliasOf(map, 'value')}\\)`) && needsField(reduce, '_id')
       ? { always: 'needs id' }
       : {}
+  // A job that tests only for the `_id` may be looking for the values that have one.
+  if (find(`\\bif\\s*\\([\\w.]*${id}\\)`)) return { always: 'reads id' }
   // A negation or an alternative can let a value without an `_id` pass.
   const condition = '[^!|;{}\\n]*'
   const tested = find(`\\bif\\s*\\(${condition}${id}(?!\\s*\\?\\?)${condition}\\)[\\s{]*[\\w.]*${emit}`)
     ? 'tests id'
     : undefined
-  // A fallback is right without an `_id`, but after any other use, the job may have dropped records.
-  const isDoubtful = find(`(?<!delete [\\w.]*)${id}`) && !find(`${id}\\s*[?|]|[?|]{2}\\s*[\\w.]*${id}`)
+  // A fallback, an assignment and a negation expect no `_id`. After any other use, the job may have dropped records.
+  const expectsNone = find(`${id}\\s*(?:[?|]|=[^=])|(?:[?|]{2}|!)\\s*[\\w.]*${id}`)
+  const isDoubtful = !expectsNone && find(`(?<!delete [\\w.]*)${id}`)
   const always = tested ?? (isDoubtful ? 'reads id' : undefined)
   if (isOptional) return { always }
   if (find(inKey + id)) return { always: 'needs id' }

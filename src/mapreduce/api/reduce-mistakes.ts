@@ -127,6 +127,9 @@ function hasExactly(value: unknown, fields: readonly string[]): boolean {
 /** Returns the job's `combine`. If that is a `reduce`, as in MongoDB and CouchDB, its first call fails. */
 export function checkedCombineOf(job: AnyJob): AnyJob['combine'] {
   const { combine, reduce } = unwrap(job)
+  // `Math.max` would take the key for a third number.
+  if (combine !== undefined && Reflect.get(Math, combine.name) === combine)
+    return (left, right) => Reflect.apply(combine, undefined, [left, right])
   const isReduce = (combine as unknown) === reduce || /^keys?,val(?:ue)?s\b/.test(parametersOf(codeOf(combine)).join())
   if (job.combine === undefined || !isReduce || combine!.length < 2) return job.combine
   return () => {

@@ -9,6 +9,7 @@ import { report } from '../api/column-findings.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
 import { unwrap } from '../api/mistakes.js'
 import { reduceCallOf } from '../api/reduce-mistakes.js'
+import { codeOf } from '../api/source-text.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import { IndexableValues } from '../shuffle/indexable-values.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
@@ -24,9 +25,11 @@ export async function reduceGroups(
   context: ReduceContext<JobKey, unknown>,
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
+  // `values.join('')` gives the same text as a sum, on purpose.
+  const joins = codeOf(unwrap(job).reduce).includes('.join(')
   let current: IndexableValues<unknown>
   function emit(...pair: Parameters<typeof context.emit>): void {
-    if (IndexableValues.haveTextSum(current, pair[1])) report(context, 'text sum', job.name)
+    if (!joins && IndexableValues.haveTextSum(current, pair[1])) report(context, 'text sum', job.name)
     context.emit(...pair)
   }
   const { argumentFor, prepare } = reduceCallOf(job, { ...context, emit }, receiversOf(unwrap(job)))

@@ -221,7 +221,8 @@ const habits: Record<string, [definition: string, outcome: unknown]> = {
     `${mapDoc("emit('ada', {}); emit('ada', {})")}, combine: (a, b) => a + b, ${reduce}`,
     /into text/,
   ],
-  'joined-arrays': [`${mapDoc("emit('ada', [1, 2])")}, reduce: (k, v) => v.join()`, '1,2,1,2,1,2'],
+  'joined-arrays': [`${mapDoc("emit('ada', [1, 2])")}, reduce: (k, v) => String(v)`, '1,2,1,2,1,2'],
+  'arrays-without-separator': [`${mapDoc("emit('ada', [1, 2])")}, reduce: (k, v) => v.join('')`, '1,21,21,2'],
   'text-of-object': [`${mapDoc("emit('ada', { text: 0 + {} })")}, reduce: (k, v) => v[0].text`, '0[object Object]'],
   'finalize-as-reduce': [
     `${mapDoc("emit('ada', { n: 1 })")}, reduce: (k, r) => r.n > 0 ? 1 / r.n : 0`,
@@ -246,6 +247,14 @@ const habits: Record<string, [definition: string, outcome: unknown]> = {
   'counted-id-beside-text': [`${mapDoc("emit('ada', doc.value._id)")}, reduce: (k, v) => 'null ' + v.length`, 'null 3'],
   'other-id': [`${mapDoc("emit('ada', doc.value.shop_id)")}, reduce: (k, v) => [v[0]]`, [null]],
   'id-of-some': [withId("const id = doc.day ? doc._id : 'ada'; if (id) emit(id, 1)"), 1],
+  'only-with-id': [withId('if (doc._id) emit(doc._id, 1)'), undefined],
+  'assigned-id': [withId("doc._id = 'ada'; emit(doc._id, 1)"), 3],
+  'nested-id': [`${mapDoc("emit('ada', [doc.value.shop?._id])")}, reduce: (k, v) => v[0]`, [null]],
+  'removed-id': [withId("emit('ada', { ...doc, _id: undefined })"), 3],
+  'max-as-combine': [
+    `${mapDoc("emit('ada', 1); emit('ada', 2)")}, combine: Math.max, reduce: (k, v) => Math.max(...v)`,
+    2,
+  ],
   'global-emit': [`map() { emit('ada', 1) }, ${reduce}`, /job-limits.md#jobs-from/],
   'built-in-reduce': [`${map}, reduce: '_sum'`, /job-limits.md#jobs-from/],
   'id-in-filter': [withId("if (/^1/.test(doc._id)) emit('ada', 1)"), /the record's key/],
@@ -339,11 +348,11 @@ describe('a job over orders', () => {
   })
 
   it('warns about a missing `_id` that may be optional, unless the job has a fallback', async () => {
-    for (const job of ['omitted-id', 'id-of-some'])
+    for (const job of ['omitted-id', 'id-of-some', 'only-with-id'])
       expect((await run(job, toArray())).warnings, job).to.deep.equal([
         `No value has the field "_id": use the record's key`,
       ])
-    for (const job of ['id-as-fallback', 'other-id'])
+    for (const job of ['id-as-fallback', 'other-id', 'assigned-id', 'nested-id', 'removed-id'])
       expect((await run(job, toArray())).warnings, job).to.deep.equal([])
   })
 
