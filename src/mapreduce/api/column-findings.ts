@@ -46,7 +46,13 @@ export type Finding =
   | Warned
   | `${'like' | 'unlike'} ${ValueKind}`
   | `${'equal' | 'loose'} ${string}`
-/** The result needs the missing `_id`, or is wrong if it is empty or has a gap, or only deserves a warning. */
+/**
+ * What follows if no record has an `_id`:
+ * - `needs id`: the result is wrong.
+ * - `tests id`: the result is wrong if it is empty.
+ * - `emits id`: the result is wrong if it has a `gap`.
+ * - `reads id`: the field may be optional, which only causes a warning.
+ */
 export type IdFinding = 'needs id' | 'tests id' | 'emits id' | 'reads id'
 export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
 type Warned = '.?' | keyof typeof problems | keyof typeof joinProblems

@@ -1,7 +1,7 @@
 /**
  * Recognizes the text that `+` makes of objects and arrays, which CouchDB's `_sum` adds element by element.
  *
- * Invariant: only the values decide, so the check also holds for code that is minified or out of sight.
+ * Invariant: it looks only at values, so it also works for code that is minified or out of sight.
  */
 
 export const textSumMistake = '`+` has turned objects or arrays into text: add up each of their fields'
