@@ -219,6 +219,8 @@ export interface MapReduce {
   toFolder: Argument<typeof q.toFolder, 1>
   /** `toKv` with a view */
   toView: q.ToViewOptions & q.ViewRange
+  /** `undoOutput` and `outputHistory` */
+  undoOutput: q.WaitOptions
   /** `toKv` */
   toKv: Argument<typeof q.toKv, 0>
   /** `toArray` */

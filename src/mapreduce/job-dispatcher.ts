@@ -123,8 +123,8 @@ export class JobDispatcher {
       checkScheme(url, output.kind === 'folder' && url === output.path ? 'output' : 'input')
       await access.locate(url)
     }
-    if (urls.length > 0 || (output.kind === 'view' && output.range !== undefined))
-      await this.#requireProtocol(objectJobProtocolVersion, 'a URL, or a range of its output view,', signal)
+    if (urls.length > 0 || (output.kind === 'view' && (output.range ?? output.keepUndoMs) !== undefined))
+      await this.#requireProtocol(objectJobProtocolVersion, 'a URL, `keepUndoMs` or a range of its output view', signal)
     else if (id !== undefined || input.kind === 'ranges' || output.kind === 'view')
       await this.#requireProtocol(storeJobProtocolVersion, 'a view, a range, a snapshot or an id', signal)
   }

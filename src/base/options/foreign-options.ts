@@ -447,6 +447,7 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   fromView: entry('fromKv(view)', jobPart, refuse(['separator', 'headerLine', 'columns'])),
   fromSeveral: entry('fromKv(inputs)', jobPart, refuse(['prefix', 'separator', 'headerLine', 'columns'])),
   toView: entry('toKv(view)', storedOutput, refuse(['prefix']), refuse(['overwrite'], 'use `mode`')),
+  undoOutput: entry('undoOutput(), outputHistory()', noSelection, noOrder, noFence, noCondition, noExpiry),
   jobs: entry('node.jobs()', noSelection, noOrder, refuse(['id', 'job', 'prefix'], 'filter the result')),
   toFolder: entry('toFolder()', storedOutput, refuse(['mode', 'path', 'location'], 'it takes only a path')),
   toKv: entry('toKv()', storedOutput, refuse(['mode'], 'pass a view, or use `overwrite`', is('shared', 'exclusive'))),

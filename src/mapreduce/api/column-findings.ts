@@ -6,7 +6,6 @@
  * takeover. The conclusions therefore do not depend on how the input was split.
  */
 import type { TaskContext } from './job.js'
-import { textSumMistake } from './text-sum.js'
 
 /**
  * - `present`, `absent`: a record has the column, or lacks it.
@@ -77,6 +76,7 @@ const joinProblems = {
     `has matched records by the key ${key}: if that stands for a missing value, return null, which matches nothing`,
 }
 
+export const textSumMistake = '`+` has turned objects or arrays into text: add up each of their fields'
 export const keyListMistake =
   'reduce gets one key, and not a list of keys: write reduce(key, values), and count with values.length'
 const idMistake = `No value has the field "_id": use the record's key`

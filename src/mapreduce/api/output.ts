@@ -54,6 +54,11 @@ export interface KvOutput {
 export interface ToViewOptions {
   /** `merge` keeps the view's other keys, and `replace` deletes them. Required. */
   readonly mode: 'merge' | 'replace'
+  /**
+   * How long the store keeps the values that the job overwrites or deletes, for `undoOutput`, in milliseconds. With 0,
+   * it keeps none. Default: seven days.
+   */
+  readonly keepUndoMs?: number | undefined
 }
 
 /** An output to a view, created by `toKv`. */
@@ -91,9 +96,9 @@ export type JobOutput = FolderOutput | KvOutput | ViewOutput | ArrayOutput
  * written in the order in which it returns or emits them. A part is therefore sorted unless `reduce` emits other keys.
  *
  * The directory must be empty or not exist, or the job fails with OutputExistsError. With `overwrite`, it may also hold
- * hidden files, which stay, and the output of an earlier job. Other files in that output are moved aside with a warning.
- * It cannot have subdirectories, or be the working directory. With the default `format`, `text`, a key that contains a
- * space cannot be parsed back.
+ * hidden files, which stay, and the output of an earlier job. Other files in that output move to `.NAME.JOB.old` beside
+ * the directory, with a warning, and nothing deletes them there. The directory cannot have subdirectories or links, or
+ * be the working directory. With the default `format`, `text`, a key that contains a space cannot be parsed back.
  *
  * The path may be an `s3://` URL. The names of the parts then end with the id of the run, and only those that `_SUCCESS`
  * lists count.
@@ -123,6 +128,7 @@ export function toFolder(
 /**
  * Writes the output as ordinary keys of a view, with its codec and its indexes. The view is unchanged until the whole
  * output is computed and checked. It is then written in many transactions, and another node finishes that after a crash.
+ * `undoOutput` reverses it.
  *
  * With a range as in `view.scan`, `replace` deletes only keys within it, and a key outside it fails the job.
  *
@@ -147,7 +153,8 @@ export function toKv<Target extends AnyView>(
  *
  * Give the output a prefix of its own, because other keys there cause a warning. The job fails with OutputExistsError
  * while another job writes to the prefix, or if it holds an output and `overwrite` is not set.
- * If the job emits a key twice, the later value is kept.
+ * The first output also fails if the application has keys of the form `PREFIXdata/`, 32 hexadecimal digits and `/`. If
+ * the job emits a key twice, the later value is kept.
  *
  * @throws InvalidArgumentError if the prefix is empty.
  * @example
@@ -177,10 +184,12 @@ export function toKv(
   return rememberOptions<KvOutput>({ kind: 'kv', prefix, overwrite }, options)
 }
 
+/** Ten years, which is the longest time to live of a key. */
+const maxKeepUndoMs = 3650 * 86_400_000
 const boundNames = ['prefix', 'gt', 'gte', 'lt', 'lte'] as const
 
 function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & ViewRange<unknown>): ViewOutput {
-  const { mode, ...bounds } = takeOptions(optionTable.toView, options)
+  const { mode, keepUndoMs, ...bounds } = takeOptions(optionTable.toView, options)
   const { prefix } = declaration.format
   if (mode !== 'merge' && mode !== 'replace')
     throw new InvalidArgumentError(
@@ -188,8 +197,13 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
     )
   if ('quorate/'.startsWith(prefix) || prefix.startsWith('quorate/'))
     throw new InvalidArgumentError(`A job cannot write the view "${prefix}", which overlaps the store's own "quorate/"`)
+  if (keepUndoMs !== undefined && !(Number.isInteger(keepUndoMs) && keepUndoMs >= 0 && keepUndoMs <= maxKeepUndoMs))
+    throw new InvalidArgumentError(
+      `Expected \`keepUndoMs\` to be an integer from 0 to ${maxKeepUndoMs}, got ${keepUndoMs}`,
+    )
   const view = signatureOf(declaration, 'writes')
-  const output = { kind: 'view', prefix: toBytes(prefix), view, mode, declaration } as const
+  const undo = keepUndoMs === undefined ? {} : { keepUndoMs }
+  const output = { kind: 'view', prefix: toBytes(prefix), view, mode, ...undo, declaration } as const
   // A variable that is not set would otherwise turn one day into all days.
   const unset = boundNames.find((name) => name in options && bounds[name] === undefined)
   if (unset !== undefined && mode === 'replace')
@@ -268,6 +282,32 @@ export interface ViewResult {
   readonly kind: 'view'
   /** The number of keys that the job has written. */
   readonly pairs: number
+}
+
+/** A run of a job that has changed a view, as `outputHistory` lists it. */
+export interface OutputRecord {
+  /** The generated id of the run. */
+  readonly jobId: string
+  /** The `id` that the application gave the job, if any. */
+  readonly id: string | undefined
+  /** The name of the job. */
+  readonly job: string
+  /** When the job began to write the view, in Unix milliseconds by the clock of its coordinator. */
+  readonly timeMs: number
+  /** The number of keys that the view did not have before. */
+  readonly added: number
+  /** The number of keys that got a different value. */
+  readonly changed: number
+  /** The number of keys that `replace` deleted. */
+  readonly deleted: number
+}
+
+/** The result of `undoOutput`. */
+export interface UndoResult {
+  /** The number of keys that got their earlier value back, or were deleted because the job had added them. */
+  readonly restored: number
+  /** The number of keys that were left alone, because the application or a later job has given them another value. */
+  readonly skipped: number
 }
 
 /** The result of `toArray`. */

@@ -4,8 +4,6 @@
  * Invariant: it looks only at values, so it also works for code that is minified or out of sight.
  */
 
-export const textSumMistake = '`+` has turned objects or arrays into text: add up each of their fields'
-
 /** Whether a result, or one of its fields, is `0 + right`, or ends with `left + right`. */
 export function isTextSum(result: unknown, left: unknown, right: unknown): boolean {
   if (typeof right !== 'object') return false

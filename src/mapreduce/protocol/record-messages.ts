@@ -94,6 +94,7 @@ const spec = fields({
       view: viewSignature,
       mode: choice('merge', 'replace'),
       range: trailing(fields({ from: bytes(maxKeyBytes), to: optional(bytes(maxKeyBytes)) })),
+      keepUndoMs: trailing(integer()),
     }),
   }),
   splitBytes: integer(1, limits.maxSplitBytes),

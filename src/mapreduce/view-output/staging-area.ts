@@ -11,7 +11,6 @@
  */
 import { createHash } from 'node:crypto'
 import { createReadStream } from 'node:fs'
-import { appendFile, writeFile } from 'node:fs/promises'
 import { asBuffer } from '../../base/bytes.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { Fence } from '../../kv/kv.js'
@@ -19,9 +18,13 @@ import { jobRecordPrefix } from '../../kv/reserved-keys.js'
 import { OutputExistsError } from '../api/errors.js'
 import type { PartInfo, ViewOutput } from '../api/output.js'
 import { detachedKeepMs, type JobRecord, readRecord } from '../record/job-record.js'
+import { pieceBytes, StoredFile } from './stored-file.js'
 import type { Retry } from './view-writer.js'
 
-const pieceBytes = 256 * 1024
+/** Names a view in the store's own keys, whatever the length of its prefix and the `{tag}` in it. */
+export function hashOfView(prefix: Uint8Array): string {
+  return createHash('sha256').update(prefix).digest('hex').slice(0, 32)
+}
 
 export class StagingArea {
   readonly #kv: ExtendedKV
@@ -34,7 +37,7 @@ export class StagingArea {
     this.#kv = kv
     this.#jobId = jobId
     this.#record = record
-    this.#lockKey = `${jobRecordPrefix}view/${createHash('sha256').update(prefix).digest('hex').slice(0, 32)}`
+    this.#lockKey = `${jobRecordPrefix}view/${hashOfView(prefix)}`
   }
 
   /** The fence for writes to the view. It is valid after `lock`. */
@@ -70,37 +73,28 @@ export class StagingArea {
 
   /** Copies a part from a file to the store. */
   async upload(part: number, info: PartInfo, path: string, maxValueBytes: number, retry: Retry): Promise<void> {
-    let offset = 0
-    for await (const piece of createReadStream(path, { highWaterMark: Math.min(pieceBytes, maxValueBytes) })) {
-      const key = this.#pieceKey(part, info, offset)
-      // The expiry removes the pieces of a job that no node ever continues.
-      await retry((signal) => this.#kv.put(key, piece, { ttlMs: 2 * detachedKeepMs, signal }))
-      offset += piece.length
-    }
+    const chunks = createReadStream(path, { highWaterMark: pieceBytes })
+    // The expiry removes the pieces of a job that no node ever continues.
+    await this.#fileOf(part, info, retry).upload(chunks, maxValueBytes, 2 * detachedKeepMs)
   }
 
   /** Copies a part from the store to a file. */
   async download(part: number, info: PartInfo, path: string, retry: Retry): Promise<void> {
-    await writeFile(path, '')
-    for (let offset = 0; offset < info.bytes; ) {
-      const piece = await retry((signal) => this.#kv.get(this.#pieceKey(part, info, offset), { signal }))
-      if (piece === undefined) throw new Error(`The staged output under ${jobRecordPrefix} was deleted`)
-      await appendFile(path, piece.value)
-      offset += piece.value.length
-    }
+    if (!(await this.#fileOf(part, info, retry).download(info.bytes, path)))
+      throw new Error(`The staged output under ${jobRecordPrefix} was deleted`)
   }
 
   /** Removes the staged parts and the lock, unless a later coordinator needs them. */
-  async remove(): Promise<void> {
+  async remove(signal?: AbortSignal): Promise<void> {
     const key = this.#lockKey
-    const lock = await this.#kv.get(key)
+    const lock = await this.#kv.get(key, { signal })
     if (lock === undefined || asBuffer(lock.value).toString() !== this.#jobId) return
     // Once the view is written, no coordinator needs the parts, whichever of them has the lock.
     if (lock.revision !== this.#lockRevision && this.#record?.commit !== 'written') return
     const fence = { key, revision: lock.revision }
-    for await (const staged of this.#kv.keys({ prefix: this.#prefixOf(this.#jobId) }))
-      await this.#kv.transaction((tx) => tx.delete(staged), { fence })
-    await this.#kv.delete(key, { fence })
+    for await (const staged of this.#kv.keys({ prefix: this.#prefixOf(this.#jobId), signal }))
+      await this.#kv.transaction((tx) => tx.delete(staged), { fence, signal })
+    await this.#kv.delete(key, { fence, signal })
   }
 
   #prefixOf(jobId: string): string {
@@ -108,7 +102,7 @@ export class StagingArea {
   }
 
   /** The checksum keeps the pieces of different attempts apart. */
-  #pieceKey(part: number, { checksum }: PartInfo, offset: number): string {
-    return `${this.#prefixOf(this.#jobId)}${part}.${checksum}/${offset}`
+  #fileOf(part: number, { checksum }: PartInfo, retry: Retry): StoredFile {
+    return new StoredFile(this.#kv, `${this.#prefixOf(this.#jobId)}${part}.${checksum}/`, retry)
   }
 }

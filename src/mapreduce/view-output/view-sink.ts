@@ -3,7 +3,8 @@
  * the store (staging-area.ts), from which any later coordinator can write them again.
  *
  * Invariants:
- * 1. The view is unchanged until the whole output is staged and checked, and the job's record says `writing`.
+ * 1. The view is unchanged until the whole output is staged and checked, the undo log is stored (undo-logs.ts), and the
+ *    job's record says `writing`.
  * 2. From then on the job only moves forward: it ignores cancellation and time limits, and waits through outages.
  * 3. Every write to the view is fenced by the view's lock, which belongs to the latest coordinator of one job.
  */
@@ -11,21 +12,28 @@ import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
+import { sharedController } from '../../base/signals.js'
+import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
 import { JobFailedError } from '../api/errors.js'
 import type { PartInfo, ViewOutput, ViewResult } from '../api/output.js'
 import type { StoreContext } from '../api/runner-context.js'
+import { readPairs } from '../output/pair-file.js'
 import type { Sink } from '../output/sink.js'
 import type { JobRecord } from '../record/job-record.js'
 import { storeRetry } from '../util/store-retry.js'
 import { StagingArea } from './staging-area.js'
-import { ViewWriter } from './view-writer.js'
+import { UndoLogs } from './undo-logs.js'
+import { type Change, ViewWriter } from './view-writer.js'
 
 const cleanupTimeoutMs = 10_000
+const defaultKeepUndoMs = 7 * 86_400_000
 
 interface ViewSinkOptions extends StoreContext {
   readonly jobId: string
+  /** The job's name, and the `id` that the application gave it. */
+  readonly names: { readonly job: string; readonly id: string | undefined }
   readonly directory: string
   /** Undefined for the inline engine. */
   readonly record: JobRecord | undefined
@@ -46,6 +54,8 @@ export class ViewSink implements Sink {
   readonly #parts = new Map<number, PartInfo & { readonly path?: string }>()
   /** It exists once `#open` has run. */
   #writer!: ViewWriter
+  /** Whether this coordinator may have stored an undo log, and has not yet decided to write the view. */
+  #hasUnusedLog = false
 
   constructor(output: ViewOutput, options: ViewSinkOptions) {
     this.#output = output
@@ -99,22 +109,38 @@ export class ViewSink implements Sink {
     let mayBeChanged = isResumed
     try {
       if (isResumed) await this.#open(signal)
-      await this.#writer.load(await this.#partFiles(signal), directory)
+      await this.#writer.load(readOutput(await this.#partFiles(signal)), directory)
       this.warnings = await this.#writer.findDoubts()
-      // This is the last moment at which the job can be cancelled (invariant 2).
-      if (!isResumed) signal.throwIfAborted()
+      const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) => this.#retry(signal, step))
+      if (!isResumed) {
+        await this.#saveUndoLog(logs)
+        // This is the last moment at which the job can be cancelled (invariant 2).
+        signal.throwIfAborted()
+      }
       mayBeChanged = true
+      this.#hasUnusedLog = false
       await this.#recordCommitState('writing', signal)
+      await logs.prune(this.#staging.fence)
       await this.#writer.write(this.#staging.fence)
       await this.#recordCommitState('written', signal)
     } catch (cause) {
       moved?.throwIfAborted()
       if (!mayBeChanged) signal.throwIfAborted()
-      const state = mayBeChanged ? 'may hold a part of the output, so run the job again' : 'is unchanged'
+      const state = mayBeChanged ? 'may hold a part of the output, so run the job again or undo it' : 'is unchanged'
       throw new JobFailedError('OUTPUT_FAILED', `${messageOf(cause)}. The view ${state}`, jobId, {}, { cause })
     } finally {
       this.#writer?.close()
     }
+  }
+
+  async #saveUndoLog(logs: UndoLogs): Promise<void> {
+    const { keepUndoMs: keepMs = defaultKeepUndoMs } = this.#output
+    if (keepMs === 0) return
+    const { jobId, names, runtime } = this.#options
+    const { maxValueBytes } = await this.#writer.limits()
+    const { fence } = this.#staging
+    this.#hasUnusedLog = true
+    await logs.save(this.#writer.differences(), { jobId, ...names, runtime, fence, keepMs, maxValueBytes })
   }
 
   /** Returns the file of each part, and downloads the parts that an earlier coordinator has staged. */
@@ -134,7 +160,13 @@ export class ViewSink implements Sink {
     await this.#retry(signal, async () => record?.flush())
   }
 
-  abort(): Promise<string[]> {
+  async abort(): Promise<string[]> {
+    const { jobId, runtime } = this.#options
+    const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) =>
+      retry({ ...storeRetry, runtime, timeoutMs: cleanupTimeoutMs }, () => step(sharedController().signal)),
+    )
+    // A log that remains only takes space until it expires.
+    if (this.#hasUnusedLog) await logs.discard(jobId, this.#staging.fence).catch(() => {})
     return this.#cleanUp()
   }
 
@@ -149,4 +181,9 @@ export class ViewSink implements Sink {
       return [`The staged output could not be removed (the next job for this view will do it): ${messageOf(error)}`]
     }
   }
+}
+
+async function* readOutput(paths: readonly string[]): AsyncGenerator<Change> {
+  for (const path of paths)
+    for await (const { key, value } of readPairs(path)) yield { key, value: bytesToValue(value) as Uint8Array }
 }

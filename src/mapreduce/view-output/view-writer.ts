@@ -1,5 +1,6 @@
 /**
- * ViewWriter checks the encoded output of a job, and writes it to a view in transactions that maintain its indexes.
+ * ViewWriter checks the encoded output of a job or an undo, and writes it to a view in transactions that maintain its
+ * indexes.
  *
  * Invariants:
  * 1. `load` finds every reason for which the view would refuse the output, unless another writer adds one later.
@@ -9,7 +10,6 @@
  */
 
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { Fence, KeyValue } from '../../kv/kv.js'
 import type { WriteLimits } from '../../kv/limits.js'
@@ -21,7 +21,6 @@ import { describeParts, type StoreBounds, ViewFormat } from '../../kv/views/form
 import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
-import { readPairs } from '../output/pair-file.js'
 import { findOverlappingIndex } from './overlapping-index.js'
 import { PairSorter } from './pair-sorter.js'
 
@@ -31,19 +30,24 @@ const bytesPerKey = 1024
 /** Space for the id of an index in the keys of its entries. */
 const indexIdBytes = 4
 
-/** A key of the store with its new value, or without one if it is deleted. */
-interface Change {
+/** A key of the store with its new value, or with null if it is deleted. */
+export interface Change {
   readonly key: Uint8Array
-  readonly value?: Uint8Array
+  readonly value: Uint8Array | null
 }
 
-/** An entry that the view has before the output is written. */
-interface ExistingEntry {
+/** A key that the output changes. Undefined stands for an absent key. */
+export interface Difference {
   readonly key: Uint8Array
-  /** It is read only if the view has a unique index. */
-  readonly value: Uint8Array
-  /** The output's value for the same key, if it has one. */
-  readonly replacement: Uint8Array | undefined
+  readonly before: Uint8Array | undefined
+  readonly after: Uint8Array | undefined
+}
+
+/** A key of the view or of the output. Undefined stands for the side that lacks it. */
+interface JoinedEntry {
+  readonly key: Uint8Array
+  readonly value: Uint8Array | undefined
+  readonly replacement: Change['value'] | undefined
 }
 
 type UniqueEntry = readonly [indexName: string, indexKey: unknown, key: Uint8Array]
@@ -58,7 +62,7 @@ export class ViewWriter {
   readonly #replaces: boolean
   readonly #range: ViewOutput['range']
   readonly #retry: Retry
-  #output: PairSorter<Uint8Array> | undefined
+  #output: PairSorter<Change['value']> | undefined
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
@@ -101,18 +105,20 @@ export class ViewWriter {
         `The output bypasses the indexes of the view ${JSON.stringify(other)}: rebuild them, and in future pass that view to toKv, with the range to replace`,
       )
     const isEmptied = this.#replaces && (await this.#output!.entries().next()).done
-    if (isEmptied && !(await this.#existingEntries(this.#range).next()).done)
+    if (isEmptied && !(await this.#join(this.#range).next()).done)
       warnings.push('The job has no output, so `replace` has only deleted keys')
     return warnings
   }
 
-  /** Sorts the pairs of the part files, and throws if the view cannot hold them. */
-  async load(paths: readonly string[], directory: string): Promise<void> {
+  /** Sorts the output, and throws if the view cannot hold it. */
+  async load(output: AsyncIterable<Change>, directory: string): Promise<void> {
     this.#output = new PairSorter(directory)
     this.#uniqueEntries = new PairSorter(directory)
     const limits = await this.limits()
-    for (const path of paths)
-      for await (const { key, value } of readPairs(path)) this.#addPair(key, bytesToValue(value) as Uint8Array, limits)
+    for await (const { key, value } of output) {
+      if (value === null) this.#output.add(key, null)
+      else this.#addPair(key, value, limits)
+    }
     await this.#checkDuplicateKeys()
     await this.#addUniqueEntriesOfKeptKeys()
     await this.#checkUniqueIndexes()
@@ -156,7 +162,7 @@ export class ViewWriter {
   /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */
   async #addUniqueEntriesOfKeptKeys(): Promise<void> {
     if ((this.#replaces && !this.#range) || this.#unique.length === 0) return
-    for await (const { key, value, replacement } of this.#existingEntries(undefined)) {
+    for await (const { key, value, replacement } of this.#join(undefined)) {
       if (replacement !== undefined || (this.#replaces && this.#isInRange(key))) continue
       for (const index of this.#unique)
         for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), value) ?? [])
@@ -176,6 +182,32 @@ export class ViewWriter {
     }
   }
 
+  /** Yields the keys that `write` would change. Call it after `load`. */
+  async *differences(): AsyncGenerator<Difference> {
+    if (this.#replaces) {
+      for await (const { key, value, replacement } of this.#join(this.#range, true))
+        if (!isSameValue(value, replacement)) yield { key, before: value, after: replacement ?? undefined }
+      return
+    }
+    // A merge may be small beside its view, so the view is not scanned.
+    for await (const [{ key, value }, before] of this.withStoredValues(this.#output!.entries()))
+      if (!isSameValue(before, value)) yield { key, before, after: value ?? undefined }
+  }
+
+  /** Yields each item with the value that its key has in the store. */
+  async *withStoredValues<Item extends Change>(
+    items: AsyncIterable<Item>,
+  ): AsyncGenerator<readonly [Item, Uint8Array | undefined]> {
+    // The sizes of the stored values are unknown, so each read is sized by the one before it.
+    let weight = keysPerStep
+    for await (const chunk of chunksOf(items, keysPerStep, (item) => Math.max(weight, weightOf(item)))) {
+      const keys = chunk.map(({ key }) => key)
+      const stored = await this.#retry((signal) => this.#kv.getMany(keys, { signal }))
+      weight = Math.max(weight / 8, ...stored.map((entry) => weightOf(entry ?? { value: null })))
+      for (const [at, item] of chunk.entries()) yield [item, stored[at]?.value]
+    }
+  }
+
   /** Writes the output that `load` has checked. */
   async write(fence: Fence): Promise<void> {
     await this.#apply(this.#deletions(), fence)
@@ -186,17 +218,19 @@ export class ViewWriter {
   async *#deletions(): AsyncGenerator<Change> {
     // Nothing can be in the way of such a merge, so the view is not read.
     if (!this.#replaces && this.#unique.length === 0) return
-    for await (const entry of this.#existingEntries(this.#range)) {
-      const mustDelete = entry.replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(entry)
-      if (mustDelete) yield { key: entry.key }
+    for await (const { key, value, replacement } of this.#join(this.#range)) {
+      if (value === undefined) continue
+      const mustDelete =
+        replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(key, value, replacement)
+      if (mustDelete) yield { key, value: null }
     }
   }
 
   /** Whether the replacement may give up a position in a unique index, which another key of the output could need. */
-  #mayLoseUniquePosition({ key, value, replacement }: ExistingEntry): boolean {
+  #mayLoseUniquePosition(key: Uint8Array, value: Uint8Array, replacement: Change['value']): boolean {
     return this.#unique.some((index) => {
       const before = this.#indexes.knownPositionsOf(index, toLatin1(key), value)
-      const after = this.#indexes.positionsOf(index, toLatin1(key), replacement)
+      const after = this.#indexes.positionsOf(index, toLatin1(key), replacement ?? undefined)
       return before === undefined || [...before.keys()].some((position) => !after.has(position))
     })
   }
@@ -209,8 +243,8 @@ export class ViewWriter {
         runStep(this.#kv, [...values.keys()], { fence, signal }, async (attempt, keys) => {
           for (const key of keys) {
             if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
-            const value = values.get(key)
-            if (value === undefined) attempt.delete(key)
+            const value = values.get(key) ?? null
+            if (value === null) attempt.delete(key)
             else attempt.put(key, value)
           }
         }),
@@ -218,25 +252,27 @@ export class ViewWriter {
     })
   }
 
-  /** Joins the entries of the view with the output. Both are in key order. */
-  async *#existingEntries(range: ViewOutput['range']): AsyncGenerator<ExistingEntry> {
+  /** Joins the entries of the view with the output. Both are in key order. A value that is not read is empty. */
+  async *#join(range: ViewOutput['range'], withValues = this.#unique.length > 0): AsyncGenerator<JoinedEntry> {
     const pairs = this.#output!.entries()
     let pair = (await pairs.next()).value
-    let page = await this.#readPage({ gte: range?.from, lt: range?.to })
+    let page = await this.#readPage({ gte: range?.from, lt: range?.to }, !withValues)
     while (page.length > 0) {
       for (const { key, value } of page) {
-        while (pair && Buffer.compare(pair.key, key) < 0) pair = (await pairs.next()).value
+        for (; pair && Buffer.compare(pair.key, key) < 0; pair = (await pairs.next()).value)
+          yield { key: pair.key, value: undefined, replacement: pair.value }
         const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair.value : undefined
         yield { key, value, replacement }
+        if (replacement !== undefined) pair = (await pairs.next()).value
       }
-      page = await this.#readPage({ gt: page.at(-1)!.key, lt: range?.to })
+      page = await this.#readPage({ gt: page.at(-1)!.key, lt: range?.to }, !withValues)
     }
+    for (; pair; pair = (await pairs.next()).value) yield { key: pair.key, value: undefined, replacement: pair.value }
   }
 
   /** Each page has its own scan, so that an outage repeats only one page. */
-  #readPage(bounds: StoreBounds): Promise<KeyValue[]> {
+  #readPage(bounds: StoreBounds, keysOnly: boolean): Promise<KeyValue[]> {
     const { prefix } = this.#indexes.format
-    const keysOnly = this.#unique.length === 0
     return this.#retry(async (signal) => {
       const entries = this.#kv.scan({ prefix, ...bounds, keysOnly, limit: keysPerStep, signal })
       // Large values end the page before the limit.
@@ -251,4 +287,9 @@ export class ViewWriter {
   }
 }
 
-const weightOf = ({ value }: Change): number => 1 + (value?.length ?? 0) / bytesPerKey
+const weightOf = ({ value }: Pick<Change, 'value'>): number => 1 + (value?.length ?? 0) / bytesPerKey
+
+/** Null and undefined both stand for an absent key. */
+export function isSameValue(a: Uint8Array | null | undefined, b: Uint8Array | null | undefined): boolean {
+  return a && b ? Buffer.compare(a, b) === 0 : !a && !b
+}

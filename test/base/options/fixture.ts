@@ -30,6 +30,8 @@ async function openFixture(local: Partial<LocalOptions>) {
   const job = { job: 'word-count', engine: 'inline', input: fromItems(['a b b c c c']) } as const
   await store.mapReduce({ ...job, output: toKv({ prefix: 'counts/' }) }).result()
   const output = await openOutput<number>(kv, 'counts/')
+  const written = kv.view('{written}/')
+  const { jobId: writer } = await store.mapReduce({ ...job, output: toKv(written, { mode: 'merge' }) }).result()
   const handle = await store.locks.acquire('{held}')
   await writeFile(join(root, 'no backup'), 'text')
   // Relative paths among the odd arguments land here too.
@@ -57,6 +59,8 @@ async function openFixture(local: Partial<LocalOptions>) {
     db,
     queue,
     output,
+    written,
+    writer,
     handle,
     network,
     node,

@@ -2,13 +2,13 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { freeAddresses } from '../../../scripts/workspace.js'
-import { fromFiles, fromKv, type JobInput, type JobOutput, toArray, toKv } from '../../../src/index.js'
+import { fromFiles, fromKv, type JobInput, type JobOutput, toArray, toKv, undoOutput } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 
 describe('a cluster with a node of 0.3.0', () => {
-  it('refuses URLs and a range to replace, and replaces a whole view', async function () {
+  it('refuses URLs, `keepUndoMs` and a range to replace, and replaces and restores a whole view', async function () {
     const builds = [currentBuild, await releasedBuild(this, releaseCommits['0.3.0'])]
     await withTempDirectory(async (directory) => {
       const members = (await freeAddresses(2)).map((address, at) => ({ id: `n${at}`, address }))
@@ -34,10 +34,13 @@ describe('a cluster with a node of 0.3.0', () => {
         const errors = await Promise.all([
           failureOf(run(fromFiles('s3://shop/a.csv'), toArray())),
           failureOf(run(fromKv(orders), toKv(counts, { mode: 'replace', prefix: 'O' }))),
+          failureOf(run(fromKv(orders), toKv(counts, { mode: 'replace', keepUndoMs: 0 }))),
         ])
         for (const error of errors) expect(error).to.include({ code: 'WRONG_PROTOCOL' })
-        await run(fromKv(orders), toKv(counts, { mode: 'replace' }))
+        const { jobId } = await run(fromKv(orders), toKv(counts, { mode: 'replace' }))
         expect((await counts.get('Oslo'))?.value).to.equal(1)
+        await undoOutput(counts, jobId)
+        expect(await counts.count()).to.equal(0)
       } finally {
         await Promise.all(nodes.map((node) => node.close()))
       }

@@ -1,9 +1,7 @@
 /** Tests the checks and the order of writes of ViewWriter directly, on output that spans several transactions. */
-import { writeFile } from 'node:fs/promises'
-import { join } from 'node:path'
+import { Readable } from 'node:stream'
 import { expect } from 'chai'
 import { sharedController } from '../../../src/base/signals.js'
-import { valueToBytes } from '../../../src/base/values/value-codec.js'
 import { toKv } from '../../../src/index.js'
 import type { ExtendedKV } from '../../../src/kv/extended-kv.js'
 import { declarationOf } from '../../../src/kv/views/declaration.js'
@@ -28,15 +26,12 @@ describe('ViewWriter', () => {
   const writerOf = (view: AnyView, mode: 'merge' | 'replace') =>
     new ViewWriter(store.kv as ExtendedKV, toKv(view, { mode }), declarationOf(view), once)
 
-  /** The keys and values must be short, so that each length takes one byte. */
   function write(writer: ViewWriter, pairs: readonly (readonly [string, string])[]): Promise<void> {
-    const fields = pairs.flatMap(([key, value]) => [Buffer.from(`out/${key}`), valueToBytes(Buffer.from(value))])
+    const output = pairs.map(([key, value]) => ({ key: Buffer.from(`out/${key}`), value: Buffer.from(value) }))
     return withTempDirectory(async (directory) => {
-      const path = join(directory, 'part')
-      await writeFile(path, Buffer.concat(fields.flatMap((field) => [Buffer.of(field.length), field])))
       const { revision } = await store.kv.put('lock', '')
       try {
-        await writer.load([path], directory)
+        await writer.load(Readable.from(output), directory)
         await writer.write({ key: 'lock', revision })
       } finally {
         writer.close()
