@@ -56,7 +56,8 @@ export interface ToViewOptions {
   readonly mode: 'merge' | 'replace'
   /**
    * How long the store keeps the values that the job overwrites or deletes, for `undoOutput`, in milliseconds. With 0,
-   * it keeps none. Default: seven days.
+   * it keeps none. Later jobs may displace them sooner: a view keeps at most 100 logs, within 64 MiB plus twice the
+   * size of the largest. Default: seven days.
    */
   readonly keepUndoMs?: number | undefined
 }
@@ -306,7 +307,10 @@ export interface OutputRecord {
 export interface UndoResult {
   /** The number of keys that got their earlier value back, or were deleted because the job had added them. */
   readonly restored: number
-  /** The number of keys that were left alone, because the application or a later job has given them another value. */
+  /**
+   * The number of keys that were left alone, because the application or a later job has given them another value, or
+   * because the view's indexes cannot read their earlier value. The log keeps those values for another undo.
+   */
   readonly skipped: number
 }
 

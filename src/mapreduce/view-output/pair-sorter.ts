@@ -21,7 +21,7 @@ interface SortedPair<Value> {
   readonly duplicate: Value | undefined
 }
 
-export class PairSorter<Value extends object | null> {
+export class PairSorter<Value extends object> {
   readonly #sort: ExternalSort
 
   /** The files stay in `directory` until the caller removes it. */
@@ -40,7 +40,7 @@ export class PairSorter<Value extends object | null> {
     while (groups.next()) {
       const key = Buffer.from(groups.keyAsBytes())
       const [value, duplicate] = groups.values() as Iterable<Value>
-      yield { key, value: value as Value, duplicate }
+      yield { key, value: value!, duplicate }
       if (timeSlice.isExpired) await timeSlice.next()
     }
   }

@@ -6,14 +6,15 @@
  *     quorate/job/view/HASH/JOB/PART.CHECKSUM/OFFSET   a piece of a staged part
  *
  * Invariants:
- * 1. The lock counts while its job has a coordinator or can get one.
+ * 1. The lock counts while its job has a coordinator or can get one. That of an undo has a lease, and always counts.
  * 2. Each coordinator of the job writes the lock again. Its new revision fences off the earlier coordinators.
  */
 import { createHash } from 'node:crypto'
 import { createReadStream } from 'node:fs'
 import { asBuffer } from '../../base/bytes.js'
+import { UnavailableError } from '../../base/errors.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import type { Fence } from '../../kv/kv.js'
+import type { Fence, Lease } from '../../kv/kv.js'
 import { jobRecordPrefix } from '../../kv/reserved-keys.js'
 import { OutputExistsError } from '../api/errors.js'
 import type { PartInfo, ViewOutput } from '../api/output.js'
@@ -21,10 +22,8 @@ import { detachedKeepMs, type JobRecord, readRecord } from '../record/job-record
 import { pieceBytes, StoredFile } from './stored-file.js'
 import type { Retry } from './view-writer.js'
 
-/** Names a view in the store's own keys, whatever the length of its prefix and the `{tag}` in it. */
-export function hashOfView(prefix: Uint8Array): string {
-  return createHash('sha256').update(prefix).digest('hex').slice(0, 32)
-}
+/** The ids of jobs are hexadecimal, so they never start like this. */
+export const undoIdPrefix = 'undo-'
 
 export class StagingArea {
   readonly #kv: ExtendedKV
@@ -37,7 +36,7 @@ export class StagingArea {
     this.#kv = kv
     this.#jobId = jobId
     this.#record = record
-    this.#lockKey = `${jobRecordPrefix}view/${hashOfView(prefix)}`
+    this.#lockKey = `${jobRecordPrefix}view/${createHash('sha256').update(prefix).digest('hex').slice(0, 32)}`
   }
 
   /** The fence for writes to the view. It is valid after `lock`. */
@@ -48,8 +47,9 @@ export class StagingArea {
   /**
    * Takes the lock, and removes the parts of the job that had abandoned it, if any.
    * @throws OutputExistsError if another job is writing the view
+   * @throws UnavailableError while an undo is, so that the caller retries
    */
-  async lock(signal: AbortSignal): Promise<void> {
+  async lock(signal: AbortSignal, lease?: Lease): Promise<void> {
     let holder = this.#jobId
     const take = async (lock: { readonly value: Uint8Array } | undefined) => {
       // Without this job's record, other jobs would consider its lock abandoned.
@@ -58,11 +58,12 @@ export class StagingArea {
       if (holder !== this.#jobId) await this.#requireAbandoned(holder, signal)
       return this.#jobId
     }
-    this.#lockRevision = (await this.#kv.update(this.#lockKey, take, { signal }))!.revision
+    this.#lockRevision = (await this.#kv.update(this.#lockKey, take, { signal, lease }))!.revision
     if (holder !== this.#jobId) await this.#kv.clear({ prefix: this.#prefixOf(holder), signal })
   }
 
   async #requireAbandoned(holder: string, signal: AbortSignal): Promise<void> {
+    if (holder.startsWith(undoIdPrefix)) throw new UnavailableError('An undo is writing this view: wait for it')
     const { owner, orphan } = await readRecord(this.#kv, holder, signal)
     if (orphan === undefined) return
     const { id = holder, job, input } = orphan.spec
@@ -85,16 +86,16 @@ export class StagingArea {
   }
 
   /** Removes the staged parts and the lock, unless a later coordinator needs them. */
-  async remove(signal?: AbortSignal): Promise<void> {
+  async remove(): Promise<void> {
     const key = this.#lockKey
-    const lock = await this.#kv.get(key, { signal })
+    const lock = await this.#kv.get(key)
     if (lock === undefined || asBuffer(lock.value).toString() !== this.#jobId) return
     // Once the view is written, no coordinator needs the parts, whichever of them has the lock.
     if (lock.revision !== this.#lockRevision && this.#record?.commit !== 'written') return
     const fence = { key, revision: lock.revision }
-    for await (const staged of this.#kv.keys({ prefix: this.#prefixOf(this.#jobId), signal }))
-      await this.#kv.transaction((tx) => tx.delete(staged), { fence, signal })
-    await this.#kv.delete(key, { fence, signal })
+    for await (const staged of this.#kv.keys({ prefix: this.#prefixOf(this.#jobId) }))
+      await this.#kv.transaction((tx) => tx.delete(staged), { fence })
+    await this.#kv.delete(key, { fence })
   }
 
   #prefixOf(jobId: string): string {

@@ -14,7 +14,8 @@ const loadUndo = onDemand(() => import('./undo.js'))
 
 /**
  * Lists the runs of jobs that have changed a view and can be undone, with the latest first. A run stays in the list
- * when it has been undone. `timeoutMs` defaults to one minute.
+ * when it has been undone. Each prefix has its own history, apart from the views around it and within it. `timeoutMs`
+ * defaults to one minute.
  *
  * @throws InvalidArgumentError if `view` is not a view.
  * @example
@@ -29,15 +30,21 @@ export async function outputHistory(view: AnyView, options: WaitOptions = noOpti
 /**
  * Reverses what a job has written to a view: deleted and overwritten keys get their earlier values back, as permanent
  * keys, and added keys are deleted. A key that has since got another value is left alone, so undo several jobs from the
- * latest to the earliest. `jobId` is the generated id of a run, or an `id`, which means its latest run in the history.
+ * latest to the earliest. A key that the application has since deleted comes back too. `jobId` is the generated id of a
+ * run, or an `id`, which means its latest run in the history, even if that run has been undone.
  *
- * The view must declare its indexes. The call takes many transactions, and can be repeated after a failure. `timeoutMs`
- * applies to each step, and defaults to one minute. It keeps temporary files in the system's temporary directory.
+ * Pass the view that `toKv` got, with its indexes. The call takes many transactions, and can be repeated after a
+ * failure. Until it has succeeded, a key whose unique index key changes may be missing. Jobs for the view and other
+ * undos wait up to a minute for it. If its process dies, they continue after ten seconds. An inline job does not keep
+ * an undo out, and fails instead.
+ *
+ * `timeoutMs` applies to each step, and defaults to one minute. Temporary files are in the system's temporary directory.
  *
  * @throws UnavailableError `NO_OUTPUT` if `outputHistory` does not list the job.
- * @throws OutputExistsError while a job or another undo writes the view.
+ * @throws OutputExistsError while a job writes the view.
  * @throws RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare.
- * @throws JobFailedError `OUTPUT_FAILED` if an earlier value would violate a unique index.
+ * @throws JobFailedError `OUTPUT_FAILED` if an earlier value would violate a unique index. The view is then unchanged.
+ * @throws UniqueIndexError if a concurrent write takes a unique index key that an earlier value needs.
  * @example
  * const totals = node.kv.view('totals/')
  * const [latest] = await outputHistory(totals)

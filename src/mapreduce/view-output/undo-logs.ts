@@ -1,8 +1,8 @@
 /**
  * UndoLogs owns the undo logs of one view. A log lists each key that one job has changed, with its earlier value.
  *
- *     quorate/undo/HASH/job/JOB               the header of the job's log
- *     quorate/undo/HASH/log/SEQUENCE/OFFSET   a piece of a log
+ *     quorate/undo/PREFIX\0job/JOB               the header of the job's log
+ *     quorate/undo/PREFIX\0log/SEQUENCE/OFFSET   a piece of a log
  *
  * A log is a file of pairs (output/pair-file.ts). The key lacks the view's prefix, so no log can change another view.
  * The value is `[before, after]`: the earlier value and the digest of the job's value, or null for an absent key.
@@ -23,13 +23,12 @@ import { limits } from '../api/limits.js'
 import { readPairs } from '../output/pair-file.js'
 import { jobId, jobName } from '../protocol/task-messages.js'
 import { fields, integer, Message, optional, type Shaped, text } from '../util/schema.js'
-import { hashOfView } from './staging-area.js'
 import { pieceBytes, StoredFile } from './stored-file.js'
 import type { Change, Difference, Retry } from './view-writer.js'
 
-/** The latest log of a view is always kept. The earlier ones must stay within these limits together. */
-const maxEarlierLogs = 100
-const maxEarlierBytes = 64 * 1024 * 1024
+const maxLogs = 100
+/** The logs of a view may take this, plus twice the largest, so that a small log cannot displace a large one. */
+const spareBytes = 64 * 1024 * 1024
 const digestBytes = 16
 
 const header = fields({
@@ -79,7 +78,7 @@ export class UndoLogs {
     this.#kv = kv
     this.#viewPrefix = viewPrefix
     this.#retry = retry
-    const root = `quorate/undo/${hashOfView(viewPrefix)}/`
+    const root = `quorate/undo/${asBuffer(viewPrefix)}\0`
     this.#headers = `${root}job/`
     this.#pieces = `${root}log/`
   }
@@ -141,10 +140,10 @@ export class UndoLogs {
   /** Removes the oldest logs that exceed the limits. */
   async prune(fence: Fence): Promise<void> {
     const headers = await this.list()
-    let bytes = 0
-    const kept = headers.filter((header, at) => {
-      if (at > 0) bytes += header.bytes
-      return at <= maxEarlierLogs && bytes <= maxEarlierBytes
+    let freeBytes = spareBytes + 2 * Math.max(0, ...headers.map(({ bytes }) => bytes))
+    const kept = headers.slice(0, maxLogs).filter(({ bytes }) => {
+      freeBytes -= bytes
+      return freeBytes >= 0
     })
     await this.#keepOnly(kept, headers, fence)
   }

@@ -4,15 +4,16 @@
  * Invariants:
  * 1. Only a key that is absent, or that holds the job's value, gets its earlier value back. An interrupted job or undo
  *    leaves every key in one of these states, so an undo can follow either.
- * 2. An undo holds the view's lock, but has no record, so a job or another undo may take that lock and fence it off.
+ * 2. Each write is conditional on the revision that the undo has read, so it overwrites no concurrent write.
+ * 3. An undo holds the view's lock with a lease. Jobs and other undos wait for it, or for the lease to expire.
  */
-import { mkdtemp, rm } from 'node:fs/promises'
+import { mkdtemp, readdir, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { toBytes } from '../../base/bytes.js'
 import { messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
-import { runtimeOf } from '../../base/runtime.js'
+import { keepProcessAlive, runtimeOf } from '../../base/runtime.js'
 import { linkSignals } from '../../base/signals.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
@@ -20,9 +21,11 @@ import { JobFailedError, OutputExistsError } from '../api/errors.js'
 import type { OutputRecord, UndoResult, ViewOutput } from '../api/output.js'
 import { signatureOf } from '../api/views.js'
 import { storeRetry, storeTimeoutMs } from '../util/store-retry.js'
-import { StagingArea } from './staging-area.js'
+import { StagingArea, undoIdPrefix } from './staging-area.js'
 import { digestOf, type LogEntry, UndoLogs } from './undo-logs.js'
 import { type Change, isSameValue, type Retry, ViewWriter } from './view-writer.js'
+
+const leaseMs = 10_000
 
 export async function listOutputs(view: ViewDeclaration, wait: WaitOptions): Promise<OutputRecord[]> {
   const headers = await new UndoLogs(view.kv, toBytes(view.format.prefix), retryOf(view, wait)).list()
@@ -40,44 +43,57 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
   const header = (await logs.list()).find((header) => header.jobId === jobId || header.id === jobId)
   if (header === undefined) throw noLogError(view, jobId)
 
-  const area = new StagingArea(kv, output, Buffer.from(runtimeOf(kv).randomBytes(16)).toString('hex'), undefined)
+  const undoId = undoIdPrefix + Buffer.from(runtimeOf(kv).randomBytes(16)).toString('hex')
+  const area = new StagingArea(kv, output, undoId, undefined)
+  const lease = kv.lease({ ttlMs: leaseMs })
   const writer = new ViewWriter(kv, output, view, withRetry)
   const result = { restored: 0, skipped: 0 }
   let directory: string | undefined
   let state = 'is unchanged'
   try {
-    directory = await mkdtemp(join(tmpdir(), 'quorate-undo-'))
-    await withRetry((signal) => area.lock(signal))
+    await withRetry((signal) => area.lock(signal, lease))
+    directory = await makeDirectory(header.jobId)
     await writer.checkIndexes()
     const entries = await logs.read(header, join(directory, 'log'))
     if (entries === undefined) throw noLogError(view, jobId)
-    await writer.load(changesOf(writer.withStoredValues(entries), result), directory)
+    await writer.load(changesOf(writer, entries, result), directory)
     state = 'may be partly restored, so repeat the call'
-    await writer.write(area.fence)
-    return result
+    const overtaken = await writer.write(area.fence)
+    return { restored: result.restored - overtaken, skipped: result.skipped + overtaken }
   } catch (cause) {
     wait.signal?.throwIfAborted()
     if (!(cause instanceof QuorateError))
       throw new JobFailedError('OUTPUT_FAILED', `${messageOf(cause)}. The view ${state}`, header.jobId, {}, { cause })
     if (cause.code !== 'FENCED') throw cause
-    throw new OutputExistsError(`A job or another undo has begun to write the view, which ${state}`, { cause })
+    throw new OutputExistsError(`The undo has lost its lock of the view, which ${state}`, { cause })
   } finally {
     writer.close()
     if (directory !== undefined) await rm(directory, { recursive: true, force: true })
-    // A lock that remains does no harm (invariant 2).
-    await withRetry((signal) => area.remove(signal)).catch(() => {})
+    // Otherwise the lease expires.
+    await lease.revoke({ timeoutMs: wait.timeoutMs }).catch(() => {})
   }
 }
 
+/** Creates a temporary directory, and removes those of earlier undos of the job, whose processes were killed. */
+async function makeDirectory(jobId: string): Promise<string> {
+  const prefix = `quorate-undo-${jobId}-`
+  for (const name of await readdir(tmpdir()).catch(() => []))
+    if (name.startsWith(prefix)) await rm(join(tmpdir(), name), { recursive: true, force: true }).catch(() => {})
+  return mkdtemp(join(tmpdir(), prefix))
+}
+
 async function* changesOf(
-  entries: AsyncIterable<readonly [LogEntry, Uint8Array | undefined]>,
+  writer: ViewWriter,
+  entries: AsyncIterable<LogEntry>,
   counts: Record<keyof UndoResult, number>,
 ): AsyncGenerator<Change> {
-  for await (const [{ key, value, after }, stored] of entries) {
-    if (isSameValue(stored, value)) continue
-    const isRestored = stored === undefined || isSameValue(digestOf(stored), after)
+  for await (const [{ key, value, after }, stored] of writer.withStoredEntries(entries)) {
+    if (isSameValue(stored?.value, value)) continue
+    const isUntouched = stored === undefined || isSameValue(digestOf(stored.value), after)
+    // One value that the view can no longer read must not keep all others from coming back.
+    const isRestored = isUntouched && (value === null || writer.canIndex(key, value))
     counts[isRestored ? 'restored' : 'skipped']++
-    if (isRestored) yield { key, value }
+    if (isRestored) yield { key, value, ifRevision: stored?.revision ?? 0 }
   }
 }
 
@@ -90,9 +106,18 @@ function noLogError({ format }: ViewDeclaration, jobId: string): UnavailableErro
 
 function retryOf({ kv }: ViewDeclaration, { signal: caller, timeoutMs = storeTimeoutMs }: WaitOptions): Retry {
   const runtime = runtimeOf(kv)
-  const reason = () => new UnavailableError(`The store did not respond within ${timeoutMs} ms`, 'TIMEOUT')
   return (step) => {
+    let cause: unknown = 'The store has not responded'
+    const reason = () => new UnavailableError(`Timed out after ${timeoutMs} ms. ${messageOf(cause)}`, 'TIMEOUT')
     const { signal, release } = linkSignals([caller], { runtime, timeoutMs, reason })
-    return retry({ ...storeRetry, runtime, signal, timeoutMs: undefined }, () => step(signal)).finally(release)
+    // The timer between two tries does not keep the process alive, and a store that is closing no longer does.
+    const letExit = keepProcessAlive()
+    const onTransient = (error: unknown) => (cause = error)
+    return retry({ ...storeRetry, runtime, signal, timeoutMs: undefined, onTransient }, () => step(signal)).finally(
+      () => {
+        release()
+        letExit()
+      },
+    )
   }
 }

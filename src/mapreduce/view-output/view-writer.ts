@@ -15,7 +15,7 @@ import type { Fence, KeyValue } from '../../kv/kv.js'
 import type { WriteLimits } from '../../kv/limits.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { isLive, isRequired, parseCatalog } from '../../kv/views/catalog.js'
-import { chunksOf, forEachChunk, runStep } from '../../kv/views/chunks.js'
+import { chunksOf, forEachChunk, runStep, type Step } from '../../kv/views/chunks.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
 import { describeParts, type StoreBounds, ViewFormat } from '../../kv/views/format.js'
 import { track } from '../../kv/views/index-maintenance.js'
@@ -34,7 +34,11 @@ const indexIdBytes = 4
 export interface Change {
   readonly key: Uint8Array
   readonly value: Uint8Array | null
+  /** If this is set, the change applies only while the key is absent or has this revision. */
+  readonly ifRevision?: number | undefined
 }
+
+type NewValue = readonly [value: Change['value'], ifRevision?: number]
 
 /** A key that the output changes. Undefined stands for an absent key. */
 export interface Difference {
@@ -47,7 +51,7 @@ export interface Difference {
 interface JoinedEntry {
   readonly key: Uint8Array
   readonly value: Uint8Array | undefined
-  readonly replacement: Change['value'] | undefined
+  readonly replacement: Change | undefined
 }
 
 type UniqueEntry = readonly [indexName: string, indexKey: unknown, key: Uint8Array]
@@ -62,7 +66,7 @@ export class ViewWriter {
   readonly #replaces: boolean
   readonly #range: ViewOutput['range']
   readonly #retry: Retry
-  #output: PairSorter<Change['value']> | undefined
+  #output: PairSorter<NewValue> | undefined
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
@@ -115,9 +119,9 @@ export class ViewWriter {
     this.#output = new PairSorter(directory)
     this.#uniqueEntries = new PairSorter(directory)
     const limits = await this.limits()
-    for await (const { key, value } of output) {
-      if (value === null) this.#output.add(key, null)
-      else this.#addPair(key, value, limits)
+    for await (const { key, value, ifRevision } of output) {
+      if (value !== null) this.#checkPair(key, value, limits)
+      this.#output.add(key, ifRevision === undefined ? [value] : [value, ifRevision])
     }
     await this.#checkDuplicateKeys()
     await this.#addUniqueEntriesOfKeptKeys()
@@ -126,8 +130,8 @@ export class ViewWriter {
     await this.checkIndexes()
   }
 
-  /** Adds a pair of the output, and throws if it or one of its index entries is too large. */
-  #addPair(key: Uint8Array, value: Uint8Array, limits: WriteLimits): void {
+  /** Throws if a pair or one of its index entries is too large, and adds its entries in unique indexes. */
+  #checkPair(key: Uint8Array, value: Uint8Array, limits: WriteLimits): void {
     const set = this.#indexes
     const checkSize = (subject: string, bytes: number, limit: keyof WriteLimits) => {
       if (bytes > limits[limit])
@@ -136,12 +140,21 @@ export class ViewWriter {
     if (!this.#isInRange(key)) throw new Error(`The key ${set.format.describeKey(key)} is outside the range to replace`)
     checkSize('The key', key.length, 'maxKeyBytes')
     checkSize('The value of', value.length, 'maxValueBytes')
-    this.#output!.add(key, value)
     for (const index of set.declared)
       for (const [position, indexKey] of set.positionsOf(index, toLatin1(key), value)) {
         checkSize('An index entry of', set.root.length + indexIdBytes + position.length, 'maxKeyBytes')
         if (index.isUnique) this.#addUniqueEntry(index, position, indexKey, key)
       }
+  }
+
+  /** Whether the index functions accept a value. */
+  canIndex(key: Uint8Array, value: Uint8Array): boolean {
+    const set = this.#indexes
+    return set.declared.every((index) => set.knownPositionsOf(index, toLatin1(key), value) !== undefined)
+  }
+
+  async *#changes(): AsyncGenerator<Change, undefined> {
+    for await (const { key, value } of this.#output!.entries()) yield { key, value: value[0], ifRevision: value[1] }
   }
 
   #isInRange(key: Uint8Array): boolean {
@@ -186,32 +199,33 @@ export class ViewWriter {
   async *differences(): AsyncGenerator<Difference> {
     if (this.#replaces) {
       for await (const { key, value, replacement } of this.#join(this.#range, true))
-        if (!isSameValue(value, replacement)) yield { key, before: value, after: replacement ?? undefined }
+        if (!isSameValue(value, replacement?.value))
+          yield { key, before: value, after: replacement?.value ?? undefined }
       return
     }
     // A merge may be small beside its view, so the view is not scanned.
-    for await (const [{ key, value }, before] of this.withStoredValues(this.#output!.entries()))
-      if (!isSameValue(before, value)) yield { key, before, after: value ?? undefined }
+    for await (const [{ key, value }, stored] of this.withStoredEntries(this.#changes()))
+      if (!isSameValue(stored?.value, value)) yield { key, before: stored?.value, after: value ?? undefined }
   }
 
-  /** Yields each item with the value that its key has in the store. */
-  async *withStoredValues<Item extends Change>(
+  /** Yields each item with the entry that its key has in the store. */
+  async *withStoredEntries<Item extends Change>(
     items: AsyncIterable<Item>,
-  ): AsyncGenerator<readonly [Item, Uint8Array | undefined]> {
+  ): AsyncGenerator<readonly [Item, KeyValue | undefined]> {
     // The sizes of the stored values are unknown, so each read is sized by the one before it.
     let weight = keysPerStep
     for await (const chunk of chunksOf(items, keysPerStep, (item) => Math.max(weight, weightOf(item)))) {
       const keys = chunk.map(({ key }) => key)
       const stored = await this.#retry((signal) => this.#kv.getMany(keys, { signal }))
       weight = Math.max(weight / 8, ...stored.map((entry) => weightOf(entry ?? { value: null })))
-      for (const [at, item] of chunk.entries()) yield [item, stored[at]?.value]
+      for (const [at, item] of chunk.entries()) yield [item, stored[at]]
     }
   }
 
-  /** Writes the output that `load` has checked. */
-  async write(fence: Fence): Promise<void> {
+  /** Writes the output that `load` has checked. Resolves to the number of changes whose condition has failed. */
+  async write(fence: Fence): Promise<number> {
     await this.#apply(this.#deletions(), fence)
-    await this.#apply(this.#output!.entries(), fence)
+    return this.#apply(this.#changes(), fence)
   }
 
   /** Yields the keys that must be deleted before the puts (invariant 2). */
@@ -221,8 +235,8 @@ export class ViewWriter {
     for await (const { key, value, replacement } of this.#join(this.#range)) {
       if (value === undefined) continue
       const mustDelete =
-        replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(key, value, replacement)
-      if (mustDelete) yield { key, value: null }
+        replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(key, value, replacement.value)
+      if (mustDelete) yield { key, value: null, ifRevision: replacement?.ifRevision }
     }
   }
 
@@ -235,39 +249,55 @@ export class ViewWriter {
     })
   }
 
-  #apply(changes: AsyncIterable<Change>, fence: Fence): Promise<void> {
-    const chunks = chunksOf(changes, keysPerStep, weightOf)
-    return forEachChunk(chunks, (chunk) => {
-      const values = new Map(chunk.map(({ key, value }) => [key, value]))
-      return this.#retry((signal) =>
-        runStep(this.#kv, [...values.keys()], { fence, signal }, async (attempt, keys) => {
-          for (const key of keys) {
-            if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
-            const value = values.get(key) ?? null
-            if (value === null) attempt.delete(key)
-            else attempt.put(key, value)
-          }
-        }),
-      )
+  async #apply(changes: AsyncIterable<Change>, fence: Fence): Promise<number> {
+    let failed = 0
+    await forEachChunk(chunksOf(changes, keysPerStep, weightOf), async (chunk) => {
+      const byKey = new Map(chunk.map((change) => [change.key, change]))
+      const step: Step<number> = (attempt, keys) =>
+        this.#applyStep(
+          attempt,
+          keys.map((key) => byKey.get(key)!),
+        )
+      const counts = await this.#retry((signal) => runStep(this.#kv, [...byKey.keys()], { fence, signal }, step))
+      for (const count of counts) failed += count
     })
+    return failed
+  }
+
+  async #applyStep(attempt: BufferedTransaction, changes: readonly Change[]): Promise<number> {
+    const hasConditions = changes.some(({ ifRevision }) => ifRevision !== undefined)
+    const stored = hasConditions ? await attempt.getMany(changes.map(({ key }) => key)) : []
+    let failed = 0
+    for (const [at, { key, value, ifRevision }] of changes.entries()) {
+      const entry = stored[at]
+      if (entry !== undefined && entry.revision !== (ifRevision ?? entry.revision)) {
+        // A step that is repeated finds its own writes.
+        if (!isSameValue(entry.value, value)) failed++
+        continue
+      }
+      if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
+      if (value === null) attempt.delete(key)
+      else attempt.put(key, value)
+    }
+    return failed
   }
 
   /** Joins the entries of the view with the output. Both are in key order. A value that is not read is empty. */
   async *#join(range: ViewOutput['range'], withValues = this.#unique.length > 0): AsyncGenerator<JoinedEntry> {
-    const pairs = this.#output!.entries()
+    const pairs = this.#changes()
     let pair = (await pairs.next()).value
     let page = await this.#readPage({ gte: range?.from, lt: range?.to }, !withValues)
     while (page.length > 0) {
       for (const { key, value } of page) {
         for (; pair && Buffer.compare(pair.key, key) < 0; pair = (await pairs.next()).value)
-          yield { key: pair.key, value: undefined, replacement: pair.value }
-        const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair.value : undefined
+          yield { key: pair.key, value: undefined, replacement: pair }
+        const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair : undefined
         yield { key, value, replacement }
         if (replacement !== undefined) pair = (await pairs.next()).value
       }
       page = await this.#readPage({ gt: page.at(-1)!.key, lt: range?.to }, !withValues)
     }
-    for (; pair; pair = (await pairs.next()).value) yield { key: pair.key, value: undefined, replacement: pair.value }
+    for (; pair; pair = (await pairs.next()).value) yield { key: pair.key, value: undefined, replacement: pair }
   }
 
   /** Each page has its own scan, so that an outage repeats only one page. */

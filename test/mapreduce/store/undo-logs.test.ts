@@ -30,16 +30,18 @@ describe('UndoLogs', () => {
     return logs.save(differences, { ...job, runtime: systemRuntime, fence, keepMs: 60_000, maxValueBytes: 2 ** 20 })
   }
 
-  it('keeps the latest log whatever its size, and 64 MiB of earlier ones', async () => {
+  it('keeps a large log beside small ones, until two other large ones have followed', async () => {
+    const large = 65 * 2 ** 20
     const found = []
-    for (const [digit, bytes] of Object.entries({ 1: 1, 2: 65 * 2 ** 20, 3: 1 })) {
+    for (const [digit, bytes] of Object.entries({ 1: large, 2: 1, 3: large, 4: large })) {
       const fence = await lock()
       await save(digit, fence, bytes)
       await logs.prune(fence)
       found.push(await listed())
     }
-    expect(found).to.deep.equal(['1', '21', '3'])
-    expect(await storedKeys('/log/')).to.have.length(1)
+    expect(found).to.deep.equal(['1', '21', '321', '432'])
+    const sequences = (await storedKeys('\0log/')).map((key) => /log.(\d+)/.exec(Buffer.from(key).toString())![1])
+    expect(new Set(sequences).size).to.equal(3)
   })
 
   it('lets a replaced coordinator neither overwrite nor remove the log of its successor', async () => {
@@ -47,7 +49,7 @@ describe('UndoLogs', () => {
     await save('1', current, 5)
     expect((await failureOf(save('1', stale, 9))).code).to.equal('FENCED')
     await logs.prune(current)
-    expect(await storedKeys('/log/')).to.have.length(1)
+    expect(await storedKeys('\0log/')).to.have.length(1)
     await logs.discard('1'.repeat(32), stale)
     await withTempDirectory(async (directory) => {
       const entries = await collect((await logs.read((await logs.list())[0]!, join(directory, 'log')))!)
@@ -57,8 +59,8 @@ describe('UndoLogs', () => {
 
   it('does not read a log that lacks a piece, and ignores a key that is no header', async () => {
     await save('1', await lock(), 600_000)
-    await store.kv.delete((await storedKeys('/log/'))[1]!)
-    await store.kv.put(`${Buffer.from((await storedKeys('/job/'))[0]!)}x`, 'text')
+    await store.kv.delete((await storedKeys('\0log/'))[1]!)
+    await store.kv.put(`${Buffer.from((await storedKeys('\0job/'))[0]!)}x`, 'text')
     const [header, ...others] = await logs.list()
     expect(others).to.deep.equal([])
     await withTempDirectory(async (directory) =>

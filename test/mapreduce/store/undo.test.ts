@@ -1,8 +1,12 @@
 /** Tests that whatever a job has done to a view can be undone, and that an undo loses no later value. */
+import { existsSync } from 'node:fs'
+import { mkdtemp } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromItems, fromKv, outputHistory, type ToViewOptions, toKv, undoOutput } from '../../../src/index.js'
 import type { AnyView, ViewFactory } from '../../../src/mapreduce/api/views.js'
-import { collect, failureOf, storedEntries } from '../../integration/views/support.js'
+import { collect, failureOf, gate, storedEntries } from '../../integration/views/support.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
@@ -68,9 +72,9 @@ describe('undoOutput', function () {
     })
 
   it('steps back through any series of merges and replacements, with a unique index', async () => {
-    const keys = ['a1', 'a2', 'b1', 'b2', 'c']
+    const allKeys = ['a1', 'a2', 'b1', 'b2', 'c']
     const step = fc.record({
-      keys: fc.subarray(keys),
+      keys: fc.subarray(allKeys),
       values: fc.shuffledSubarray([0, 1, 2, 3, 4, 5], { minLength: 6 }),
       options: fc.constantFrom({ mode: 'merge' } as const, {}, { prefix: 'b' }),
     })
@@ -84,7 +88,12 @@ describe('undoOutput', function () {
           engine: 'inline',
         })
         await job.result().catch(({ message }) => expect(message).to.match(/unique index .* unchanged/))
-        if (JSON.stringify(await contentOf(view)) !== JSON.stringify(before)) earlier.set(job.jobId, before)
+        const after = await contentOf(view)
+        const changes = allKeys.filter((key) => before[key] !== after[key]).length
+        if (changes === 0) continue
+        earlier.set(job.jobId, before)
+        const { added, changed, deleted } = (await outputHistory(view))[0]!
+        expect(added + changed + deleted).to.equal(changes)
       }
       const jobIds = (await outputHistory(view)).map(({ jobId }) => jobId)
       expect(jobIds).to.deep.equal([...earlier.keys()].reverse())
@@ -152,6 +161,59 @@ describe('undoOutput', function () {
     expect(await contentOf(view)).to.deep.equal({ a: 3, b: 4, c: 2 })
   })
 
+  /** Starts an undo, and holds it between its reads of the view and its writes. */
+  async function heldUndo(view: AnyView, jobId: string) {
+    const { kv } = own.store
+    const { getMany } = kv
+    const [reached, released] = [gate(), gate()]
+    kv.getMany = async (keys, ...rest) => {
+      const entries = await getMany.call(kv, keys, ...rest)
+      // The undo reads the keys in order, and `z` is the last.
+      if (!Buffer.from(keys.at(-1) ?? '').equals(Buffer.from(`${view.prefix}z`))) return entries
+      Object.assign(kv, { getMany })
+      reached.open()
+      await released.opened
+      return entries
+    }
+    const result = undoOutput(view, jobId)
+    await reached.opened
+    return { result, release: released.open }
+  }
+
+  for (const [kind, create] of Object.entries({ plain: newView, unique: newUniqueView }))
+    it(`overwrites nothing that is written to a ${kind} view while it runs`, async () => {
+      const view: AnyView = create()
+      await write(view, { changed: 1, deleted: 2, z: 3 })
+      const { result, release } = await heldUndo(view, await write(view, { added: 4, changed: 5, z: 6 }))
+      await Promise.all([view.put('added', 7), view.put('changed', 8), view.put('deleted', 9)])
+      release()
+      expect(await result).to.deep.equal({ restored: 1, skipped: 3 })
+      expect(await contentOf(view)).to.deep.equal({ added: 7, changed: 8, deleted: 9, z: 3 })
+    })
+
+  it('makes another undo and a job wait', async () => {
+    const view = newView()
+    await view.put('z', 1)
+    const jobId = await write(view, { z: 2 })
+    const { result, release } = await heldUndo(view, jobId)
+    const job = start(view, { a: 1 }, { mode: 'merge' }, { engine: 'inline' })
+    const { code, message } = await failureOf(undoOutput(view, jobId, { timeoutMs: 1000 }))
+    expect([code, message]).to.match(/^TIMEOUT,.*An undo is writing/)
+    release()
+    await Promise.all([result, job.result()])
+    expect(await contentOf(view)).to.deep.equal({ a: 1, z: 1 })
+  })
+
+  it('skips an earlier value that an index cannot read, and removes the files of a killed undo', async () => {
+    const view = newUniqueView()
+    await view.put('a', 1)
+    await own.store.kv.put(`${view.prefix}legacy`, 'not JSON')
+    const jobId = await write(view, {})
+    const leftover = await mkdtemp(join(tmpdir(), `quorate-undo-${jobId}-`))
+    expect(await undoOutput(view, jobId)).to.deep.equal({ restored: 1, skipped: 1 })
+    expect([await contentOf(view), existsSync(leftover)]).to.deep.equal([{ a: 1 }, false])
+  })
+
   it('is refused while a job writes the view', async () => {
     const view = newView()
     const jobId = await write(view, { a: 1 })
@@ -175,6 +237,8 @@ describe('undoOutput', function () {
     await write(view, { a: 3 })
     const hours = (await ttls()).map((ttlMs) => Math.round(ttlMs! / 3_600_000))
     expect(hours.sort()).to.deep.equal([1, 1, 168, 168])
+    await own.store.kv.clear({ prefix: `quorate/undo/${view.prefix}` })
+    expect(await ttls()).to.deep.equal([])
     for (const keepUndoMs of [-1, 0.5, Number.NaN, Number.POSITIVE_INFINITY])
       expect(() => toKv(view, { mode: 'merge', keepUndoMs })).to.throw(/keepUndoMs/)
   })
@@ -198,7 +262,7 @@ describe('undoOutput', function () {
   it('removes the oldest log when a job exceeds the limit', async () => {
     const view = newView()
     const jobIds: string[] = []
-    for (let run = 0; run < 102; run++) jobIds.unshift(await write(view, { run }, {}, { engine: 'inline' }))
-    expect((await outputHistory(view)).map(({ jobId }) => jobId)).to.deep.equal(jobIds.slice(0, 101))
+    for (let run = 0; run < 101; run++) jobIds.unshift(await write(view, { run }, {}, { engine: 'inline' }))
+    expect((await outputHistory(view)).map(({ jobId }) => jobId)).to.deep.equal(jobIds.slice(0, 100))
   })
 })
