@@ -179,6 +179,8 @@ describe('disks that fill up', function () {
         expect(accepted).to.be.at.least(2000)
         await disks[0]!.fill(1000 * megabyte)
         await untilHealthy(client)
+        // A member that is catching up is no problem for the status, but cannot yet be half of a majority.
+        await client.cluster.checkStop('b', { wait: true, timeoutMs: 90_000 })
         await nodes[1]!.kill()
         expect(await client.kv.clear({ prefix: 'data/' })).to.equal(accepted)
       })
