@@ -56,7 +56,7 @@ export interface ToViewOptions {
   readonly mode: 'merge' | 'replace'
   /**
    * How long the store keeps the values that the job overwrites or deletes, for `undoOutput`, in milliseconds. With 0,
-   * it keeps none. Later jobs may displace them sooner: a view keeps at most 100 logs, within 64 MiB plus twice the
+   * it keeps none. Later jobs may displace them sooner: a view keeps its latest 100 logs, within 64 MiB plus twice the
    * size of the largest. Default: seven days.
    */
   readonly keepUndoMs?: number | undefined
