@@ -58,8 +58,8 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
     if (entries === undefined) throw noLogError(view, jobId)
     await writer.load(changesOf(writer, entries, result), directory)
     state = 'may be partly restored, so repeat the call'
-    const overtaken = await writer.write(area.fence)
-    return { restored: result.restored - overtaken, skipped: result.skipped + overtaken }
+    const overwrittenMeanwhile = await writer.write(area.fence)
+    return { restored: result.restored - overwrittenMeanwhile, skipped: result.skipped + overwrittenMeanwhile }
   } catch (cause) {
     wait.signal?.throwIfAborted()
     if (!(cause instanceof QuorateError))
@@ -69,7 +69,7 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
   } finally {
     writer.close()
     if (directory !== undefined) await rm(directory, { recursive: true, force: true })
-    // Otherwise the lease expires.
+    // This releases the view's lock. If it fails, the lease expires instead.
     await lease.revoke({ timeoutMs: wait.timeoutMs }).catch(() => {})
   }
 }

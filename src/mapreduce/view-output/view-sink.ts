@@ -161,13 +161,19 @@ export class ViewSink implements Sink {
   }
 
   async abort(): Promise<string[]> {
-    const { jobId, runtime } = this.#options
-    const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) =>
-      retry({ ...storeRetry, runtime, timeoutMs: cleanupTimeoutMs }, () => step(sharedController().signal)),
-    )
     // A log that remains only takes space until it expires.
-    if (this.#hasUnusedLog) await logs.discard(jobId, this.#staging.fence).catch(() => {})
+    if (this.#hasUnusedLog) await this.#discardUndoLog().catch(() => {})
     return this.#cleanUp()
+  }
+
+  #discardUndoLog(): Promise<void> {
+    const { jobId, runtime } = this.#options
+    // The job's own signal may have aborted.
+    const { signal } = sharedController()
+    const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) =>
+      retry({ ...storeRetry, runtime, timeoutMs: cleanupTimeoutMs }, () => step(signal)),
+    )
+    return logs.discard(jobId, this.#staging.fence)
   }
 
   /** Removes the job's files and its staging area. Resolves to a warning if the staging area remains. */

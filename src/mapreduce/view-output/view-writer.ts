@@ -212,7 +212,8 @@ export class ViewWriter {
   async *withStoredEntries<Item extends Change>(
     items: AsyncIterable<Item>,
   ): AsyncGenerator<readonly [Item, KeyValue | undefined]> {
-    // The sizes of the stored values are unknown, so each read is sized by the one before it.
+    // The sizes of the stored values are unknown, so the first read has one key. Each further read has up to eight times
+    // as many, as far as the largest value of the previous read allows.
     let weight = keysPerStep
     for await (const chunk of chunksOf(items, keysPerStep, (item) => Math.max(weight, weightOf(item)))) {
       const keys = chunk.map(({ key }) => key)
@@ -270,7 +271,7 @@ export class ViewWriter {
     let failed = 0
     for (const [at, { key, value, ifRevision }] of changes.entries()) {
       const entry = stored[at]
-      if (entry !== undefined && entry.revision !== (ifRevision ?? entry.revision)) {
+      if (ifRevision !== undefined && entry !== undefined && entry.revision !== ifRevision) {
         // A step that is repeated finds its own writes.
         if (!isSameValue(entry.value, value)) failed++
         continue
