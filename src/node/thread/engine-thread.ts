@@ -24,9 +24,10 @@ import type { EngineLink, EngineOptions, ThreadData } from './messages.js'
 
 /**
  * Dead buffers count against the limit of the old generation until a minor collection frees them. With V8's default of
- * 48 MB those are so rare that a leader which serves reads can run several full collections a second.
+ * 48 MB those are so rare that a leader which serves reads can run several full collections a second. With 12 MB they
+ * are so frequent that they slow down writes, whose records survive them.
  */
-const resourceLimits = { maxYoungGenerationSizeMb: 12 }
+const resourceLimits = { maxYoungGenerationSizeMb: 24 }
 
 /** The longest time for which a synchronous call, such as `status`, blocks the application while the engine is busy. */
 export const queryTimeoutMs = 1000
