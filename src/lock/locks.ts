@@ -11,7 +11,7 @@ import { selfCheckingSignal } from '../base/held-time.js'
 import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { rememberOptions } from '../base/options/refusals.js'
+import { rememberOptions, scopeMark } from '../base/options/refusals.js'
 import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
@@ -20,6 +20,7 @@ import { checkSurplus } from '../base/surplus-arguments.js'
 import { traced } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
+import { hasTag } from '../kv/sharding.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
 import { LockTimeoutError } from './errors.js'
@@ -326,7 +327,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       async run(callback, options = noOptions) {
         checkSurplus('lock.run', 2, arguments)
         checkArgument('callback', callback, isCallback)
-        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle))))
+        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle, locks.#context.prefix))))
       },
       inspect(options = noOptions) {
         checkSurplus('lock.inspect', 1, arguments)
@@ -418,21 +419,23 @@ function checkTimeout(timeoutMs: number | undefined): void {
 }
 
 /**
- * Builds the argument of a `run` callback. Callers may spread it into options, so two properties are not enumerable:
- * `guard` throws for a lock without a tag, and `token` is no option.
+ * Builds the argument of a `run` callback. Callers may spread it, and a copy that lacked `guard` would write without a
+ * fence. Only for a lock without a tag is `guard` not enumerable, because reading it throws.
  */
-function scopeOf(handle: LockHandle): RunScope {
+function scopeOf(handle: LockHandle, prefix: string): RunScope {
   const scope = {
+    [scopeMark]: true,
+    token: handle.token,
     fence: handle.token,
+    get guard() {
+      return handle.guard()
+    },
     get signal() {
       return handle.signal
     },
     handle,
   }
-  return Object.defineProperties(scope, {
-    token: { value: handle.token },
-    guard: { get: () => handle.guard() },
-  }) as RunScope
+  return Object.defineProperty(scope, 'guard', { enumerable: hasTag(prefix + handle.name) })
 }
 
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */

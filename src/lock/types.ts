@@ -131,7 +131,8 @@ export interface LockScope {
   readonly fence: bigint
   /**
    * The result of `handle.guard()`. Pass it as the `fence` of a write, and the store rejects the write once the lock is
-   * no longer held. Reading it throws `InvalidArgumentError` if the lock's name has no `{tag}`.
+   * no longer held. If the lock's name has no `{tag}`, reading it throws `InvalidArgumentError`, and a copy of the
+   * scope lacks it.
    *
    * @example
    * await locks.lock('{order 7}').run(({ guard }) => kv.put('{order 7}/state', 'paid', { fence: guard }))

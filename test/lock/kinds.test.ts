@@ -489,8 +489,18 @@ describe('a lock holder', () => {
         .locks.lock('l')
         .run((scope) => ({ ...scope })),
     )
-    expect(spread).to.have.all.keys('fence', 'signal', 'handle')
+    expect(Object.keys(spread)).to.have.members(['token', 'fence', 'signal', 'handle'])
     expect(spread.signal).to.equal(spread.handle.signal)
+  })
+
+  it('can fence its writes with a copy of its scope', async () => {
+    const world = new World(20)
+    const { locks, kv } = world.client('a')
+    await world.runtime.settle(async () => {
+      const copy = await locks.lock('{l}').run((scope) => ({ ...scope }))
+      expect(copy.token).to.equal(copy.handle.token)
+      expect(await kv.put('{l}/late', '', { fence: copy.guard }).catch(({ code }) => code)).to.equal('FENCED')
+    })
   })
 
   it('has fenced writes, which are refused after the release', async () => {

@@ -15,7 +15,7 @@ import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-op
 import { describe, likelyName } from './messages.js'
 import { isObject, isOfKind, type Kind, type PartialOptions, type Shape } from './option-kinds.js'
 import { condition, levelOperation, operation, options as optionTable, parts } from './option-table.js'
-import type { ForeignOption } from './refusals.js'
+import { type ForeignOption, isTokenOfScope } from './refusals.js'
 
 /** A shape that has a kind for every property of an options type. */
 export type ShapeOf<Options> = { readonly [Name in keyof Options]-?: Kind }
@@ -191,6 +191,7 @@ function isInheritedFromClass(options: object, name: string): boolean {
 
 /** Throws unless the call may ignore an option that it does not have. */
 function checkForeign(shape: Shape, option: ForeignOption, where: string): void {
+  if (isTokenOfScope(option)) return
   const rules = rulesOf(shape)
   if (rules === undefined || !shareableNames.has(option.name)) throw unknownOptionError(shape, option.name, where)
   const refusal = rules.refuses[option.name]

@@ -84,6 +84,10 @@ export const coversEveryKey: Exception = ({ value, subject }) =>
 /** The caller has decided on `fence` as well, or has passed a whole scope for its signal. */
 export const isPartOfScope: Exception = ({ options }) => 'fence' in options || scopeMark in options
 
+/** `token` is no option of any call, but comes with the scope of `lock.run`. */
+export const isTokenOfScope: Exception = (option) =>
+  option.name === 'token' && typeof option.value === 'bigint' && isPartOfScope(option)
+
 function isKey(value: unknown): value is string | Uint8Array {
   return typeof value === 'string' || isBytes(value)
 }
