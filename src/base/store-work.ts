@@ -1,6 +1,6 @@
 /**
- * StoreWork lists the application's work that runs on one store: the functions of locks, and queue workers. Those layers
- * know only the store's `kv`, so this is how a shutdown finds them.
+ * StoreWork lists the application's work that runs on one store: the functions of locks, queue workers and undos.
+ * Those layers know only the store's `kv`, so this is how a shutdown finds them.
  *
  * Invariant: an entry stays until its outcome is stored, that is, until its lock is released or its jobs are settled.
  */
@@ -25,6 +25,8 @@ export interface StoppableWorker {
 export class StoreWork {
   readonly functions = new Set<LockFunction>()
   readonly workers = new Set<StoppableWorker>()
+  /** The number of running calls of `undoOutput`, which no other node would finish. */
+  undos = 0
   /** Woken when a function has ended, and when its lock is released. */
   readonly changes = new Waiters()
   /** Aborts when no more locks are granted. */

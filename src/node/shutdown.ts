@@ -35,7 +35,7 @@ export interface ShutdownOptions {
 
 /** The result of `shutdown`. */
 export interface ShutdownResult {
-  /** Whether all requests, queue jobs and functions of locks ended in time. */
+  /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time. */
   readonly finished: boolean
 }
 
@@ -96,7 +96,7 @@ export class Shutdown {
       server?.closeAllConnections?.()
     }
     work.granting.abort(shuttingDown())
-    await waitFor(work, runtime, () => signal.aborted || work.functions.size === 0)
+    await waitFor(work, runtime, () => signal.aborted || (work.functions.size === 0 && work.undos === 0))
     const finished = !signal.aborted
     client.endWatches()
     const untilMs = runtime.nowMs() + pendingCallsMs

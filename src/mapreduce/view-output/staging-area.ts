@@ -69,7 +69,7 @@ export class StagingArea {
     const { id = holder, job, input } = orphan.spec
     // No node can continue a job whose input existed only in the process of its coordinator.
     if (owner === undefined && input.kind === 'process') return
-    throw new OutputExistsError(`Job ${id} (${job}) is writing this view: wait for it, or cancel it`)
+    throw new OutputExistsError(`Job ${id} (${job}) is writing this view: wait until it has ended`)
   }
 
   /** Copies a part from a file to the store. */

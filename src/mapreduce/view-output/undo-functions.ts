@@ -3,6 +3,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { onDemand } from '../../base/on-demand.js'
 import { describe } from '../../base/options/messages.js'
 import { checkTimeout, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { workOf } from '../../base/store-work.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
@@ -31,16 +32,17 @@ export async function outputHistory(view: AnyView, options: WaitOptions = noOpti
  * Reverses what a job has written to a view: deleted and overwritten keys get their earlier values back, as permanent
  * keys, and added keys are deleted. A key that has since got another value is left alone, so undo several jobs from the
  * latest to the earliest. A key that the application has since deleted comes back too. `jobId` is the generated id of a
- * run, or an `id`, which means its latest run in the history, even if that run has been undone.
+ * run, as `outputHistory` lists it.
  *
  * Pass the view that `toKv` got, with its indexes. The call takes many transactions, and can be repeated after a
  * failure. Until it has succeeded, a key whose unique index key changes may be missing. Jobs for the view and other
- * undos wait up to a minute for it. If its process dies, they continue after ten seconds. An inline job does not keep
- * an undo out, and fails instead.
+ * undos wait up to a minute for it. If its process dies or calls `close`, they continue after ten seconds. `shutdown`
+ * lets it finish. An inline job does not keep an undo out, and fails instead.
  *
  * `timeoutMs` applies to each step, and defaults to one minute. Temporary files are in the system's temporary directory.
  *
  * @throws UnavailableError `NO_OUTPUT` if `outputHistory` does not list the job.
+ * @throws InvalidArgumentError if `jobId` is a job's own `id`, which several runs can share.
  * @throws OutputExistsError while a job writes the view.
  * @throws RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare.
  * @throws JobFailedError `OUTPUT_FAILED` if an earlier value would violate a unique index. The view is then unchanged.
@@ -54,7 +56,13 @@ export async function undoOutput(view: AnyView, jobId: string, options: WaitOpti
   checkSurplus('undoOutput', 3, arguments)
   const [declaration, wait] = [checkView(view), checkWait(options)]
   checkJobId('jobId', jobId)
-  return (await loadUndo()).undo(declaration, jobId, wait)
+  const work = workOf(declaration.kv)
+  work.undos++
+  try {
+    return await (await loadUndo()).undo(declaration, jobId, wait)
+  } finally {
+    work.undos--
+  }
 }
 
 function checkView(view: unknown): ViewDeclaration {

@@ -11,7 +11,7 @@ import { mkdtemp, readdir, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { toBytes } from '../../base/bytes.js'
-import { messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
+import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
 import { keepProcessAlive, runtimeOf } from '../../base/runtime.js'
 import { linkSignals } from '../../base/signals.js'
@@ -22,7 +22,7 @@ import type { OutputRecord, UndoResult, ViewOutput } from '../api/output.js'
 import { signatureOf } from '../api/views.js'
 import { storeRetry, storeTimeoutMs } from '../util/store-retry.js'
 import { StagingArea, undoIdPrefix } from './staging-area.js'
-import { digestOf, type LogEntry, UndoLogs } from './undo-logs.js'
+import { digestOf, type LogEntry, type LogHeader, UndoLogs } from './undo-logs.js'
 import { type Change, isSameValue, type Retry, ViewWriter } from './view-writer.js'
 
 const leaseMs = 10_000
@@ -40,8 +40,7 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
   const prefix = toBytes(format.prefix)
   const output: ViewOutput = { kind: 'view', prefix, view: signatureOf(view, 'writes'), mode: 'merge' }
   const logs = new UndoLogs(kv, prefix, withRetry)
-  const header = (await logs.list()).find((header) => header.jobId === jobId || header.id === jobId)
-  if (header === undefined) throw noLogError(view, jobId)
+  const header = findRun(view, await logs.list(), jobId)
 
   const undoId = undoIdPrefix + Buffer.from(runtimeOf(kv).randomBytes(16)).toString('hex')
   const area = new StagingArea(kv, output, undoId, undefined)
@@ -64,6 +63,7 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
     wait.signal?.throwIfAborted()
     if (!(cause instanceof QuorateError))
       throw new JobFailedError('OUTPUT_FAILED', `${messageOf(cause)}. The view ${state}`, header.jobId, {}, { cause })
+    if (cause.code === 'CLOSED') throw new ClosedError(`${cause.message}. The view ${state}`, { cause })
     if (cause.code !== 'FENCED') throw cause
     throw new OutputExistsError(`The undo has lost its lock of the view, which ${state}`, { cause })
   } finally {
@@ -72,6 +72,16 @@ export async function undo(view: ViewDeclaration, jobId: string, wait: WaitOptio
     // This releases the view's lock. If it fails, the lease expires instead.
     await lease.revoke({ timeoutMs: wait.timeoutMs }).catch(() => {})
   }
+}
+
+/** A run that changes nothing has no log, so the latest log with an `id` may not be that of the run which is meant. */
+function findRun(view: ViewDeclaration, headers: readonly LogHeader[], jobId: string): LogHeader {
+  const header = headers.find((header) => header.jobId === jobId)
+  if (header !== undefined) return header
+  if (!headers.some(({ id }) => id === jobId)) throw noLogError(view, jobId)
+  throw new InvalidArgumentError(
+    `Several runs can have the id ${JSON.stringify(jobId)}: choose one in outputHistory, and pass its \`jobId\``,
+  )
 }
 
 /** Creates a temporary directory, and removes those of earlier undos of the job, whose processes were killed. */

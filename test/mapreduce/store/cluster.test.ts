@@ -71,7 +71,10 @@ describe('a job over views in a cluster', function () {
 
     // The last coordinator found a view that was partly written, and must not have taken it for the earlier state.
     expect((await outputHistory(ledger)).map(({ added, deleted }) => [added, deleted])).to.deep.equal([[2501, 1]])
-    expect(await undoOutput(ledger, 'ledger')).to.deep.equal({ restored: 2502, skipped: 0 })
+    expect(await undoOutput(ledger, (await outputHistory(ledger))[0]!.jobId)).to.deep.equal({
+      restored: 2502,
+      skipped: 0,
+    })
     expect((await collect(ledger.scan())).map(({ key, value }) => [key, value])).to.deep.equal([['closed', 1]])
     expect(await storedEntries(client.kv, ledger.prefix)).to.have.length(1)
   })

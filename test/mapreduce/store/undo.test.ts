@@ -67,9 +67,19 @@ describe('undoOutput', function () {
         .mapReduce({ id: job, job, input: fromKv(orders), output: toKv(totals, { mode: 'replace' }) })
         .result()
       expect(await contentOf(totals)).not.to.include({ Oslo: 3 })
-      await undoOutput(totals, job)
+      await undoOutput(totals, (await outputHistory(totals))[0]!.jobId)
       expect(await contentOf(totals)).to.deep.equal({ Oslo: 3, Rome: 4 })
     })
+
+  it('refuses an `id`, because its latest run may have changed nothing', async () => {
+    const view = newView()
+    await own.store.kv.put('pairs/1', '["a", 1]')
+    const run = () => write(view, {}, {}, { id: 'nightly', input: fromKv({ prefix: 'pairs/' }) })
+    await run()
+    const { code, message } = await failureOf(undoOutput(view, await run()))
+    expect([code, message]).to.match(/^INVALID_ARGUMENT,.*"nightly".*outputHistory/)
+    expect(await contentOf(view)).to.deep.equal({ a: 1 })
+  })
 
   it('steps back through any series of merges and replacements, with a unique index', async () => {
     const allKeys = ['a1', 'a2', 'b1', 'b2', 'c']
