@@ -49,7 +49,7 @@ function checkPlacement({ zone, deadAfterMs = minDeadAfterMs }: MemberOptions): 
   if (zone !== undefined) checkZone(zone)
   if (!(deadAfterMs >= minDeadAfterMs))
     throw new InvalidArgumentError(
-      `Expected \`deadAfterMs\` to be at least ${minDeadAfterMs}, or Infinity to wait forever, got ${deadAfterMs}`,
+      `Expected \`deadAfterMs\` to be at least ${minDeadAfterMs}, or Infinity ("off" in a flag or variable) to wait forever, got ${deadAfterMs}`,
     )
 }
 
