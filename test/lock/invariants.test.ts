@@ -11,6 +11,7 @@ import { expect } from 'chai'
 import type { LockHandle } from '../../src/lock/index.js'
 import { type ModelCut, reliableFaults } from '../../src/testing/model-kv.js'
 import { seedRange } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { type QueueChange, World, type WorldClient } from './support/world.js'
 
 interface GrantSeen {
@@ -225,9 +226,10 @@ async function runSeed(seed: number): Promise<Outcome> {
 }
 
 describe('lock invariants L1 to L6 under faults', () => {
-  it('hold over 120 seeds (hazards l1, l2, l3, l4, c1, c2, c3, c6, p6, t2, t5)', async () => {
+  it('hold over many seeds (hazards l1, l2, l3, l4, c1, c2, c3, c6, p6, t2, t5)', async () => {
     const total = { grants: 0, takeovers: 0, lost: 0, timeouts: 0, staleWritesRefused: 0 }
-    const seeds = 120
+    // A soak run takes any range of seeds, and some ranges of 120 have too few takeovers.
+    const seeds = sized(120, 240)
     for (const seed of seedRange(seeds)) {
       const outcome = await runSeed(seed)
       for (const name of Object.keys(total) as (keyof typeof total)[]) total[name] += outcome[name]
