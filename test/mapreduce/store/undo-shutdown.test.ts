@@ -11,7 +11,8 @@ describe('undoOutput during a shutdown', () => {
   })
   afterEach(() => own.close())
 
-  async function emptyView() {
+  /** Lets a job empty a view, and returns a function that undoes the job. */
+  async function prepareUndo() {
     const view = own.store.kv.view('counts/')
     await view.put('tea', 7)
     const output = toKv(view, { mode: 'replace' })
@@ -20,13 +21,13 @@ describe('undoOutput during a shutdown', () => {
   }
 
   it('may finish', async () => {
-    const undo = await emptyView()
+    const undo = await prepareUndo()
     const results = await Promise.all([undo(), own.store.shutdown()])
     expect(results).to.deep.equal([{ restored: 1, skipped: 0 }, { finished: true }])
   })
 
   it('counts as unfinished at the deadline, and says that it must be repeated', async () => {
-    const undo = await emptyView()
+    const undo = await prepareUndo()
     const { kv } = own.store
     const transaction = kv.transaction.bind(kv)
     const [reached, released] = [gate(), gate()]
