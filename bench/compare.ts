@@ -3,8 +3,8 @@
  * that have become slower.
  *
  * Invariants:
- * 1. The systems take short turns, because the speed of a shared machine changes within seconds, and it may drop the
- *    files of an idle system from the page cache.
+ * 1. The systems take many short turns, because the speed of a shared machine changes within a second, and it may drop
+ *    the files of an idle system from the page cache.
  * 2. A different system begins each round.
  * 3. Rates are averaged. A median would favor a system that does its background work in bursts.
  */
@@ -25,8 +25,9 @@ export interface Comparison {
 
 /** Two runs of the same code differ by about this much on a shared machine. */
 const noise = 0.1
-/** A round of jobs has a fixed size, and takes several seconds. */
-const maxJobRounds = 10
+/** A turn of jobs has a fixed size instead of a duration. This many take about half a second. */
+const jobsPerTurn = 800
+const jobsToWarmUp = 10_000
 
 const mean = (rates: readonly number[]) => rates.reduce((sum, rate) => sum + rate) / rates.length
 
@@ -70,10 +71,10 @@ export async function compareCommits(
   await addTimedRow('transfers', 'bank-measure', (times) => times)
   for (const name of ['hot transaction', 'hot update'])
     await addTimedRow(name, 'closed-loop', (times) => ({ ...times, name }))
-  const jobRate = ({ system, process }: LoadSource) => queuePhases({ system, processes: [process] }, 8).both()
-  // This row needs a warm-up too.
-  await Promise.all(clients.map(jobRate))
-  await addRow('jobs', jobRate, Math.min(options.rounds, maxJobRounds))
+  const jobRate = (jobs: number) => (client: LoadSource) =>
+    queuePhases({ system: client.system, processes: [client.process] }, 8, jobs).both()
+  await Promise.all(clients.map(jobRate(jobsToWarmUp)))
+  await addRow('jobs', jobRate(jobsPerTurn))
   const parts = Math.min(options.rounds, Math.ceil(records / 10_000))
   await addRow('YCSB load', rateOf('ycsb-load-part', { records, callers: 256, parts }), parts)
   for (const workload of Object.keys(workloads))
@@ -82,11 +83,10 @@ export async function compareCommits(
   return { commits, rows }
 }
 
-/** A row is slower than a commit if it has lost three rounds in four, and its average by more than the noise. */
+/** A row is slower than a commit if it has lost most rounds, and its average by more than the noise. */
 export function slowerRows({ rows }: Comparison): string[] {
   const isSlower = (own: readonly number[], other: readonly number[]) =>
-    own.filter((rate, round) => rate < other[round]!).length >= 0.75 * own.length &&
-    mean(own) < (1 - noise) * mean(other)
+    own.filter((rate, round) => rate < other[round]!).length > own.length / 2 && mean(own) < (1 - noise) * mean(other)
   return rows
     .filter(({ rates: [own, ...others] }) => others.some((other) => isSlower(own!, other)))
     .map(({ name }) => name)

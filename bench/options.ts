@@ -118,7 +118,7 @@ Each of these runs a different benchmark instead:
   --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --compare         puts, gets, locks, transfers, jobs and YCSB, in turn with the commits in --peer or else the last
-                    release; fails if a row is slower (by default --rounds 12 --seconds 0.6 --warm-up 0.1)
+                    release; fails if a row is slower (by default --rounds 48 --seconds 0.25 --warm-up 0.05)
   --records N       records of 1,000 bytes for --ycsb, --compare and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --contention      transactions and updates on one key, from one process and from three, and on ranges
@@ -284,14 +284,14 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     busy: busy ? parts : undefined,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
-    seconds: numberOption('seconds', values.seconds ?? (compare ? '0.6' : ycsb ? '2' : '5'), 0.1),
-    warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (compare ? '0.1' : ycsb ? '0.5' : '1'), 0),
+    seconds: numberOption('seconds', values.seconds ?? (compare ? '0.25' : ycsb ? '2' : '5'), 0.1),
+    warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (compare ? '0.05' : ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
     callers: (values.callers ?? (ycsb || bank || reports || queue ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,
-    rounds: integerOption('rounds', values.rounds ?? (compare ? '12' : hasPeer ? '3' : '1')),
+    rounds: integerOption('rounds', values.rounds ?? (compare ? '48' : hasPeer ? '3' : '1')),
     groups: values.groups === undefined ? undefined : integerOption('groups', values.groups),
     peers,
     commits,

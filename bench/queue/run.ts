@@ -30,8 +30,9 @@ interface Setup {
 export function queuePhases(
   { processes, queue }: Setup,
   callers: number,
+  totalJobs = Math.min(jobsPerCaller * callers, maxJobs),
 ): Record<keyof QueueCell, () => Promise<number>> {
-  const share = Math.ceil(Math.min(jobsPerCaller * callers, maxJobs) / processes.length)
+  const share = Math.ceil(totalJobs / processes.length)
   const jobs = share * processes.length
   const callAll = (command: string, argument?: unknown) =>
     Promise.all(processes.map((each) => each.call<number>(command, argument)))

@@ -121,8 +121,8 @@ describe('the comparison with earlier commits', () => {
     expect(() => parseOptions(['--ycsb', '--peer', 'abcdef0'])).to.throw('--compare')
   })
 
-  it('fails a row that has clearly lost every round', () => {
-    const own = { slower: [80, 85, 99], noisy: [60, 70, 110], close: [95, 95, 95] }
+  it('fails a row that has clearly lost most rounds', () => {
+    const own = { slower: [70, 84, 110], noisy: [30, 105, 110], close: [95, 95, 95] }
     const rows = Object.entries(own).map(([name, rates]) => ({ name, rates: [rates, [100, 100, 100]] }))
     expect(formatComparison({ commits: ['abcdef0'], rows })).to.match(
       /slower +SLOWER +88 +100 +0.88\n.*\n.*\n2 passed, 1 failed$/,
