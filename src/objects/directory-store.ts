@@ -4,7 +4,7 @@
  * Invariants:
  * 1. A file gets its name only when it is complete and synced. A crash may leave a file that ends in `.partial`.
  * 2. One operation runs at a time, so a hung network mount blocks only one of the threads that LevelDB needs too.
- * 3. A directory that has disappeared while in use is not created again, because it may be an unmounted volume.
+ * 3. A directory that has been written to is not created again, because it may be an unmounted volume.
  */
 import { randomInt } from 'node:crypto'
 import { mkdir, open, readdir, readFile, rename, rm, rmdir, stat } from 'node:fs/promises'
@@ -21,7 +21,7 @@ const operationTimeoutMs = 30_000
 export class DirectoryStore implements ObjectStore {
   readonly location: string
   #previous: Promise<unknown> = Promise.resolve()
-  #hasWritten = false
+  #mustExist = false
   #isBlocked = false
 
   /** The path must be absolute. */
@@ -35,7 +35,7 @@ export class DirectoryStore implements ObjectStore {
       await writeAtomically(path, content)
       for (let entry = path; entry.length >= (firstCreated ?? path).length; entry = dirname(entry))
         await syncPath(dirname(entry))
-      this.#hasWritten = true
+      this.#mustExist = true
     })
   }
 
@@ -58,11 +58,15 @@ export class DirectoryStore implements ObjectStore {
     })
   }
 
+  requireExisting(): void {
+    this.#mustExist = true
+  }
+
   #run<Result>(name: string, signal: AbortSignal, operation: (path: string) => Promise<Result>): Promise<Result> {
     const perform = async () => {
       this.#isBlocked = true
       try {
-        if (this.#hasWritten) await stat(this.location)
+        if (this.#mustExist) await checkExists(this.location)
         return await operation(join(this.location, name))
       } finally {
         this.#isBlocked = false
@@ -82,6 +86,11 @@ export class DirectoryStore implements ObjectStore {
     this.#previous = result.catch(() => {})
     return unlessAborted(result, signal)
   }
+}
+
+async function checkExists(directory: string): Promise<void> {
+  if ((await stat(directory).catch(ignoreAbsence)) === undefined)
+    throw new Error('it has disappeared (ENOENT). Mount its volume, or create the directory to start a new archive')
 }
 
 async function writeAtomically(path: string, content: Uint8Array): Promise<void> {

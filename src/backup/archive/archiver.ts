@@ -230,6 +230,8 @@ export class Archiver {
       progress,
     }
     const record = { to: store.location, error: null, isStuck: false, ...this.#record, ...claim }
+    // On a machine that has not mounted the volume, a new archive would look healthy, and be lost with that machine.
+    if (progress.sequence > 0 && record.to === store.location) store.requireExisting?.()
     await this.#write(record)
     onNotice('info', `archiving to ${store.location}`, { code: 'ARCHIVE_PROGRESS' })
     const callbacks = {

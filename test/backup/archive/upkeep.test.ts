@@ -1,6 +1,6 @@
 /** Tests how the archive of a local store looks after itself: bases, retention, outages and copies. */
 import { randomBytes } from 'node:crypto'
-import { cpSync, existsSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { expect } from 'chai'
 import { NewestRecords } from '../../../src/backup/archive/newest-records.js'
@@ -104,6 +104,20 @@ describe('the archive of a local store', () => {
     expect(status).to.include({ lastGap: null, error: null })
   })
 
+  scenario('does not create a vanished directory again after a restart, but does create another one', async (site) => {
+    await site.write('a')
+    renameSync(site.to, `${site.to}.unmounted`)
+    expect((await site.write('b')).status.error).to.include('Mount its volume')
+    expect(existsSync(site.to)).to.equal(false)
+    renameSync(`${site.to}.unmounted`, site.to)
+    const { content, status } = await site.write('c')
+    expect(await restoredContent(site.to)).to.deep.equal(content)
+    expect(status).to.include({ lastGap: null, error: null })
+    const to = join(site.directory, 'another')
+    const moved = await site.write('d', { to })
+    expect(await restoredContent(to)).to.deep.equal(moved.content)
+  })
+
   scenario('deletes what has expired, and neither foreign files nor another cluster', async (site) => {
     await site.write('other', {}, 'other')
     const kept = site.files()
@@ -128,6 +142,7 @@ describe('the archive of a local store', () => {
     scenario(`reports the loss of ${loss}, and takes a new base`, async (site) => {
       const { at } = await site.write('a')
       rmSync(loss === 'one object' ? site.files()[0]! : site.to, { recursive: true })
+      mkdirSync(site.to, { recursive: true })
       const { content, status } = await site.write('b')
       expect(await restoredContent(site.to)).to.deep.equal(content)
       expect(status.lastGap).to.include({ fromMs: at })
