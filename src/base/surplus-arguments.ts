@@ -4,13 +4,14 @@
  * Invariants:
  * 1. What a call receives because it serves as a callback passes silently, as far as it can be recognized: an index and
  *    its collection, the name of a signal, an event, an error or a test's context.
- * 2. The rest causes a warning, because it may be harmless, as in `.then(close)`. Only a call that merely names a lock
- *    is refused: its caller would rely on work that never ran, or on a lock that it never got.
+ * 2. The rest causes a warning, because it may be harmless, as in `.then(close)`. A call is refused only if its caller
+ *    would rely on a protection that it never got: a lock, a limit or fence of a deletion, or a unique index.
  * 3. A call without surplus arguments pays for one comparison.
  */
 
 import { InvalidArgumentError } from './errors.js'
 import { shareableNames } from './options/foreign-options.js'
+import { isObject } from './options/option-kinds.js'
 import { optionTable } from './options/options.js'
 import { warnOnce } from './warn-once.js'
 
@@ -25,6 +26,16 @@ const lockTakers = new Map([
   ['semaphore', 'run'],
   ['election', 'campaign'],
 ])
+
+/** Returns advice if a surplus option is certainly meant to protect data. `first` is the call's first argument. */
+function misplacedProtection(method: string, option: string, value: unknown, first: unknown): string | undefined {
+  if (option === 'unique' && value === true && /^with(Multi)?Index$/.test(method))
+    return `call \`${method.replace('with', 'withUnique')}\` instead`
+  // The `fence` of a lock's scope is a token, and the scope may be passed for its signal.
+  const isRestriction = option === 'fence' ? isObject(value) : option === 'limit' && Number.isFinite(value)
+  const isMissing = method === 'clear' && isRestriction && Object(first)[option] === undefined
+  return isMissing ? 'move it into the first argument' : undefined
+}
 
 /** The first statement of a public function or constructor, which passes its `arguments`. */
 export function checkSurplus(call: string, parameters: number, args: ArrayLike<unknown>): void {
@@ -44,6 +55,12 @@ function reportSurplus(call: string, parameters: number, args: ArrayLike<unknown
       throw new InvalidArgumentError(
         `${method}() only names a lock, and cannot use ${isFunction ? 'the function' : 'the options'} in argument ${index + 1}: call \`${taker}\` on its result`,
       )
+    for (const name of names) {
+      const { value } = Object.getOwnPropertyDescriptor(args[index], name)!
+      const advice = misplacedProtection(method, name, value, args[0])
+      if (advice !== undefined)
+        throw new InvalidArgumentError(`${method}() cannot use \`${name}\` in argument ${index + 1}: ${advice}`)
+    }
     return warnOfIgnored(call, index, args[index])
   }
 }
@@ -52,7 +69,7 @@ export function warnOfIgnored(call: string, index: number, value: unknown): void
   const what = typeof value === 'function' ? 'never calls the function' : 'ignores the options'
   warnOnce(
     ignoredArgumentCode,
-    `${call}() ${what} in argument ${index + 1}: remove it. To use the call as a callback, wrap it in an arrow function`,
+    `${call}() ${what} in argument ${index + 1}: move it to where it belongs, or remove it. To use the call as a callback, wrap it in an arrow function`,
   )
 }
 

@@ -190,6 +190,32 @@ describe('a surplus argument', () => {
     }
   })
 
+  it('is refused where it would leave data unprotected', async () => {
+    await using store = await openMemory()
+    const view = store.kv.view('a/')
+    const fence = await view.put('b', 1).then(() => store.kv.get('a/b'))
+    for (const owner of [store.kv, view])
+      for (const options of [{ fence }, { limit: 0 }])
+        expect(() => loose(owner, 'clear')({ prefix: '' }, options)).to.throw(InvalidArgumentError, 'first argument')
+    expect(await view.count()).to.equal(1)
+    for (const kind of ['Index', 'MultiIndex'])
+      expect(() => loose(view, `with${kind}`)('a', String, { unique: true })).to.throw(`withUnique${kind}`)
+  })
+
+  it('only causes a warning if the protection is in effect, or was not requested', async () => {
+    await using store = await openMemory()
+    const view = store.kv.view('a/')
+    const [clear, range] = [loose(view, 'clear'), { prefix: '', limit: 1 }]
+    for (const call of [
+      () => clear(range, range),
+      () => clear({ prefix: '' }, { limit: Number.POSITIVE_INFINITY }),
+      () => store.lock('a').run((scope) => clear({ prefix: '' }, scope)),
+      () => loose(view, 'withIndex')('a', String, { unique: false }),
+      () => loose(view, 'withUniqueIndex')('a', String, { unique: true }),
+    ])
+      expect(await complaintOf(call)).to.include('ignores the options')
+  })
+
   it('passes silently if it comes from an iteration or an event', async () => {
     const { store, kv } = fixture()
     const [lock, close] = [loose(store, 'lock'), loose(await openMemory(), 'close')]
