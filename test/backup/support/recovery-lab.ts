@@ -12,6 +12,16 @@ import { inProcess } from '../../labs/support/cluster-lab.js'
 import { text } from '../../labs/support/kv-helpers.js'
 import { ShardLab } from '../../labs/support/shard-lab.js'
 
+/**
+ * A recovery takes its revisions from the operator's clock, which some seeds would set years wrong. This clock is
+ * right, and revision-floor.test.ts covers wrong ones.
+ */
+class Operator extends SimulatedProcess {
+  override wallClockMs(): number {
+    return Date.UTC(2024, 0) + this.world.nowUs / 1000
+  }
+}
+
 export class RecoveryLab extends ShardLab {
   #operators = 0
 
@@ -48,8 +58,8 @@ export class RecoveryLab extends ShardLab {
     return scanLog(disk, logLocation)!.logs.get(group)!.baseIndex > 0
   }
 
-  #operator(): SimulatedProcess {
-    return new SimulatedProcess(this.world, 'operator', ++this.#operators, 1)
+  #operator(): Operator {
+    return new Operator(this.world, 'operator', ++this.#operators, 1)
   }
 
   /** Crashes all servers, and merges the disks of some. Resolves to the summary and the entries of the backup. */
