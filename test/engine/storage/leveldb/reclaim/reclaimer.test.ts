@@ -126,7 +126,8 @@ function test(title: string, run: (fixture: Fixture) => Promise<void>): void {
 }
 
 describe('Reclaimer', function () {
-  this.timeout(60_000)
+  // The thorough campaign writes up to four times as much.
+  this.timeout(sized(60_000, 240_000))
   const keys = keysFor(10)
   const nineOfTen = keys.filter((key) => key % 10 > 0)
 
