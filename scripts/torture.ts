@@ -19,6 +19,7 @@ const usage = `npm run torture -- [options]
   --nodes N         initial members of each cluster (default 3, and 5 in every third cluster)
   --thread BOOLEAN  true runs every node on a worker thread, false none (default: the seed decides for each start)
   --default-timers  use an election timeout of 1000 ms instead of 250 ms, to measure write stalls
+  --faults-only     no backups, archives, moves or replica checks during the faults, so every write stall is measured
   --jobs N          instead of the rounds, kill nodes N times while they run jobs
   --json            print the summary as JSON
 faults:
@@ -45,6 +46,7 @@ async function main(): Promise<number> {
       nodes: { type: 'string' },
       thread: { type: 'string' },
       'default-timers': { type: 'boolean', default: false },
+      'faults-only': { type: 'boolean', default: false },
       jobs: { type: 'string' },
       json: { type: 'boolean', default: false },
       help: { type: 'boolean', default: false },
@@ -63,6 +65,7 @@ async function main(): Promise<number> {
   if (thread !== undefined && thread !== 'true' && thread !== 'false')
     throw new RangeError(`Expected --thread to be true or false, got "${thread}"`)
   if (thread !== undefined && values.jobs !== undefined) throw new RangeError('--thread does not apply to --jobs')
+  if (values['faults-only'] && values.jobs !== undefined) throw new RangeError('--faults-only does not apply to --jobs')
   if (!values.json) print(`seed ${seed}`)
   if (values.jobs !== undefined) {
     const kills = parseCount(values.jobs, 'jobs', 0)
@@ -75,10 +78,7 @@ async function main(): Promise<number> {
     rounds,
     only: only as FaultName[],
     defaultTimers: values['default-timers'],
-    backupEvery: 2,
-    archiveEvery: 2,
-    moveEvery: 4,
-    checkEvery: 3,
+    ...(values['faults-only'] ? {} : { backupEvery: 2, archiveEvery: 2, moveEvery: 4, checkEvery: 3 }),
     ...(values.nodes === undefined ? {} : { size: parseCount(values.nodes, 'nodes', 3) }),
     ...(thread === undefined ? {} : { thread: thread === 'true' }),
     onRound: (round, fault, seconds) => {
