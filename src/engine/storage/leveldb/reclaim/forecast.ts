@@ -31,8 +31,9 @@ export interface ForecastOptions {
   /** The size at which LevelDB ends a table. */
   readonly tableBytes: number
   /**
-   * Whether to allow for garbage that survives a merge because its successor is not part of it. The stock binary needs
-   * that, because it refuses all writes once a compaction has run out of space. quorate's build abandons the compaction.
+   * Whether to allow for garbage that survives a merge because its successor is not part of it, and for live data in a
+   * table whose samples are all garbage. The stock binary needs that, because it refuses all writes once a compaction
+   * has run out of space. quorate's build abandons the compaction.
    */
   readonly isCautious: boolean
 }
@@ -119,6 +120,8 @@ export class Forecast {
         ({ key, isGarbage, isTombstone }) =>
           isInput(key) && (isTombstone ? level < this.#deepestLevel : !isGarbage || !meetsSuccessor(key)),
       )
+      // An allowance for each table of pure garbage would add up to more than a full disk has, so none would be freed.
+      if (all.length > 0 && kept.length === 0 && !this.#options.isCautious) return 0
       // The added sample allows for the error of sampling.
       return (table.bytes * (kept.length + 1)) / (all.length + 1)
     })

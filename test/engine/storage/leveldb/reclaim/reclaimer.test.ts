@@ -3,6 +3,7 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type Runtime, systemRuntime } from '../../../../../src/base/runtime.js'
+import { lastBytes } from '../../../../../src/engine/storage/directory/space-keeper.js'
 import type { Database } from '../../../../../src/engine/storage/leveldb/database.js'
 import { tableName } from '../../../../../src/engine/storage/leveldb/file-names.js'
 import { readManifest } from '../../../../../src/engine/storage/leveldb/manifest.js'
@@ -213,6 +214,15 @@ describe('Reclaimer', function () {
     await fixture.write(nineOfTen, null)
     await fixture.idle()
     expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test("frees tables that are all garbage with the last bytes of the disk, in quorate's build", async (fixture) => {
+    await fixture.fill(keys)
+    await fixture.write(keys, null)
+    fixture.volume.freeBytes = lastBytes
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.closeTo(isStock ? 10 : 0, 0.5)
+    expect(fixture.mergedBytes.filter((bytes) => bytes > lastBytes)).to.deep.equal([])
   })
 
   test('frees tables of one large value with little room, and reads each value only a few times', async (fixture) => {
