@@ -19,6 +19,8 @@ const batchBytes = 2 * 1024 * 1024
 /** The state may have shrunk, so a transfer is also retried without new space: after this many times its duration. */
 const retryFactor = 10
 const minRetryMs = 10_000
+/** A slower transfer has mostly waited for a busy sender, perhaps for the very deletes that make the next one fit. */
+const slowBytesPerMs = (1024 * 1024) / 1000
 
 interface Shortage {
   readonly neededBytes: number
@@ -45,6 +47,7 @@ export class StagingRoom {
     if (isStillShort && runtime.nowMs() < last.retryAtMs) return undefined
     let lacksHistory = false
     let bytes = 0
+    let receivedBytes = 0
     let startMs: number | undefined
     return {
       ...target,
@@ -53,6 +56,7 @@ export class StagingRoom {
       },
       stage: async (received) => {
         startMs ??= runtime.nowMs()
+        for (const [key, value] of received) receivedBytes += key.length + value.length
         const records = isStillShort ? received.filter((record) => !isHistoryBlock(record)) : received
         lacksHistory ||= records.length < received.length
         // The ownership record follows the records of all shards.
@@ -62,9 +66,10 @@ export class StagingRoom {
         const neededBytes =
           lastBytes + space.openingBytes + 2 * Math.min(bytes, batchBytes) + Math.min(bytes, space.floorBytes)
         if (isUsable && (await space.makeRoom(neededBytes))) return target.stage(records)
+        const durationMs = Math.min(runtime.nowMs() - startMs, Math.round(receivedBytes / slowBytesPerMs))
         this.#shortages.set(group, {
           neededBytes: neededBytes + 1.5 * bytes,
-          retryAtMs: runtime.nowMs() + Math.max(minRetryMs, retryFactor * (runtime.nowMs() - startMs)),
+          retryAtMs: runtime.nowMs() + Math.max(minRetryMs, retryFactor * durationMs),
           isOver: () => target.appliedIndex >= minIndex,
         })
         cancel()

@@ -198,6 +198,29 @@ describe('StagingRoom', () => {
     expect([calls, space.isOutOfSpace]).to.deep.equal([['cancel', 'cancel', 'stage'], false])
   })
 
+  for (const [transfer, mebibytes, durationMs, delayMs] of [
+    ['a short transfer', 1, 100, 10_000],
+    ['a long transfer', 20, 5000, 50_000],
+    ['a transfer that mostly waited for its sender', 1, 9000, 20_000],
+  ] as const)
+    it(`waits ${delayMs} ms for another attempt after ${transfer}`, async () => {
+      const { runtime, disk, volume, space } = simulate(100 * mebibyte)
+      const room = new StagingRoom(space)
+      const done = async () => {}
+      const target = { appliedIndex: 0, begin: done, stage: done, install: async () => true, discard: () => {} }
+      const attempt = () => room.fit(1, 9, target, () => {})
+      const first = attempt()!
+      await first.stage([[key, Buffer.alloc(mebibytes * mebibyte - key.length)]])
+      await runtime.advance(durationMs)
+      disk.freeBytes = 0
+      await volume.refresh()
+      await first.stage([[key, Buffer.alloc(mebibyte - key.length)]])
+      await runtime.advance(delayMs - 1)
+      expect(attempt()).to.equal(undefined)
+      await runtime.advance(1)
+      expect(attempt()).to.be.an('object')
+    })
+
   const { value, history, ownership } = RecordType
   for (const [outcome, phase, freeMebibytes, expected] of [
     ['leaves out the watch history', 'serving', 1, [value, ownership]],
