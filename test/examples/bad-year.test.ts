@@ -219,6 +219,8 @@ describe('a bad year of the example shop', function () {
       restoreFrom: { from: archive(), at },
     })
     for await (const { key, value } of ordersView(scratch.kv).scan(range)) await orders.put(key, value)
+    // These orders are old, but their repair is new. Losing every machine within the archive's window would undo it.
+    await nextRestorePoint()
   }
 
   /** backup-and-recovery.md */
