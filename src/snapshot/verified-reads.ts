@@ -5,6 +5,7 @@
  * 1. No record is returned before the verification has succeeded. Until then pages are empty, so that the receiver does
  *    not time out on a large state.
  * 2. Corruption is reported to the replica, and no page is returned once its state may no longer be used.
+ * 3. The receiver gets a CorruptionError only from the last copy. Otherwise another replica can serve it.
  */
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
@@ -13,7 +14,11 @@ import { RaftSnapshotErrorCode } from './messages.js'
 import type { RaftSnapshotCapture } from './sender.js'
 
 export interface VerifiedReadsOptions {
-  readonly replica: { readonly group: number; reportCorruption(error: CorruptionError): void }
+  readonly replica: {
+    readonly group: number
+    readonly corruption: { readonly isLastCopy: boolean } | null
+    reportCorruption(error: CorruptionError): void
+  }
   readonly runtime: Runtime
   /** Rejects with CorruptionError if the state is damaged. */
   readonly verified: Promise<void>
@@ -50,8 +55,8 @@ export function verifiedReads({ replica, runtime, verified, isAllowed, read }: V
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
       replica.reportCorruption(error)
-      // A state that may still be sent is the last copy, so trying another node is of no use.
-      if (isAllowed()) throw error
+      // A checkpoint can outlive its replica, which then ignores the report and still looks healthy.
+      if (replica.corruption?.isLastCopy && isAllowed()) throw error
       cause = error
     }
     throw new UnavailableError(`The replica of group ${replica.group} is corrupt`, RaftSnapshotErrorCode.none, {

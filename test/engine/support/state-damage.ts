@@ -1,7 +1,8 @@
-/** Damages the state database of a node that is not running. */
+/** Damages the state database of a node, which must not be running unless a function says otherwise. */
 import { readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
+import { checkpointsDirectory } from '../../../src/engine/storage/directory/directory.js'
 import { checksumBytes } from '../../../src/engine/storage/state/stored-record.js'
 
 export async function withLevel<Result>(
@@ -44,6 +45,22 @@ export async function flipBitInTables(location: string, bytes: Uint8Array): Prom
   }
   if (damaged.length === 0) throw new Error('No table contains the bytes')
   return damaged
+}
+
+/**
+ * Flips a bit of `bytes` in the checkpoints of a running node. That also damages the state database, as long as it
+ * shares the table.
+ */
+export async function flipBitInCheckpoints(location: string, bytes: Uint8Array): Promise<void> {
+  for (const entry of await readdir(join(location, checkpointsDirectory), { recursive: true, withFileTypes: true })) {
+    if (!entry.isFile() || !entry.name.endsWith('.ldb')) continue
+    const path = join(entry.parentPath, entry.name)
+    const content = await readFile(path)
+    const at = content.indexOf(bytes)
+    if (at < 0) continue
+    content[at]! ^= 4
+    await writeFile(path, content, { flag: 'r+' })
+  }
 }
 
 /**

@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import { PassThrough, Readable } from 'node:stream'
+import { PassThrough, Readable, Writable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
 import { verifyFiles } from '../../../src/engine/storage/leveldb/corruption/verify-files.js'
@@ -12,6 +12,7 @@ import { CorruptionError, type MemberOptions, type Node, openLocal } from '../..
 import { shardOf } from '../../../src/kv/sharding.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import {
+  flipBitInCheckpoints,
   flipBitInRecords,
   flipBitInTables,
   listTables,
@@ -31,6 +32,7 @@ const keyOf = (number: number) => `key/${String(number).padStart(2, '0')}`
 /** Exactly four values fill a block of 4 KiB, wherever it begins. With 1,000 bytes, that would depend on their keys. */
 const bytesOf = (number: number) => createHash('shake256', { outputLength: 1100 }).update(String(number)).digest()
 const numbers = Array.from({ length: count }, (_, number) => number)
+const markerOf = (number: number) => bytesOf(number).subarray(400, 432)
 const bad = 17
 
 type Damage = (location: string) => Promise<unknown>
@@ -41,7 +43,7 @@ const inRecord =
 const inTable =
   (number: number): Damage =>
   (location) =>
-    flipBitInTables(location, bytesOf(number).subarray(400, 432))
+    flipBitInTables(location, markerOf(number))
 
 interface Setup {
   readonly size?: number
@@ -259,6 +261,31 @@ describe('a corrupt record on one replica of three', () => {
         await cluster.moveShard(0, 2)
         await scene.healed('n1')
       }))
+
+  it('fails a backup with a retryable error if its checkpoint has outlived the damaged database', () =>
+    withScene({ groups: 2 }, async (scene) => {
+      const lastOf = (shard: number) => numbers.findLast((number) => shardOf(Buffer.from(keyOf(number)), 4) === shard)!
+      await scene.damage({ n1: tablesOf })
+      for (const group of [1, 2]) await scene.lead('n1', group)
+      let resume: (() => void) | undefined
+      const stalling = new Writable({
+        highWaterMark: 1,
+        write(_chunk, _encoding, done) {
+          if (resume === undefined) resume = done
+          else done()
+        },
+      })
+      const failure = failureOf(scene.node('n2').cluster.backup(stalling))
+      await until(() => resume !== undefined)
+      // The damage is in the second group, so the replica of the first is still healthy when it stops.
+      await flipBitInCheckpoints(scene.location('n1'), markerOf(lastOf(3)))
+      await scene.node('n2').cluster.check()
+      await scene.healed('n1')
+      await flipBitInCheckpoints(scene.location('n1'), markerOf(lastOf(2)))
+      resume!()
+      expect(await failure).to.include({ code: 'UNAVAILABLE', retryable: true })
+      await expectCompleteBackup(scene, scene.node('n2'))
+    }))
 
   it('stays marked over a restart, during which the replica still votes', () =>
     withScene({}, async (scene) => {
