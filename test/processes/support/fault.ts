@@ -35,5 +35,10 @@ export interface Fault {
   readonly hazards: string
   /** What the fault requires: link proxies, a disk that can be filled, syncs that can fail, or data to damage. */
   readonly needs?: 'links' | 'small-disk' | 'sync-faults' | 'cold-keys'
+  /**
+   * Runs before `run`, and before the round takes snapshots. It may wait for rebalancing, which snapshots that follow
+   * each other without a gap would postpone for minutes.
+   */
+  prepare?(context: FaultContext): Promise<void>
   run(context: FaultContext): Promise<void>
 }

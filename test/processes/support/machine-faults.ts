@@ -64,9 +64,8 @@ async function assignZones({ cluster, random }: FaultContext): Promise<void> {
 export const machineFaults = {
   'zone-lost': {
     hazards: 'p12',
-    async run(context) {
-      const { cluster, load, operator, random } = context
-      await assignZones(context)
+    prepare: assignZones,
+    async run({ cluster, load, operator, random }) {
       // Of four voters, the first zone has two.
       const first = Math.min(cluster.replicas, cluster.nodes.length) === 4 ? 1 : 0
       const zone = `zone-${random.integer(first, zoneCount - 1)}`

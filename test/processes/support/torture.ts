@@ -244,14 +244,15 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
               ? startChurn({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
               : null
           if (churn !== null) title = `${name}, ${churn.name}`
+          const prepared = Promise.resolve(fault.prepare?.(context))
           // Wait for both even if one fails, because the other still controls processes.
-          const work = [fault.run(context), churn?.done]
+          const work = [prepared.then(() => fault.run(context)), churn?.done]
           const ended = Promise.allSettled(work)
           const ends = await Promise.allSettled([
             ...work,
             backups?.during(ended),
             archives?.during(ended),
-            snapshots?.during(ended),
+            prepared.then(() => snapshots?.during(ended)),
             moves?.during(ended),
             isChecked && checks.during(ended, load),
           ])
