@@ -202,13 +202,15 @@ export class Workspace {
 const portsPerLane = 2500
 const firstPort = 10_000 + portsPerLane * Number(process.env['QUORATE_TEST_LANE'] ?? randomInt(8))
 let portOffset = randomInt(portsPerLane)
+/** The only one of these ports to which `fetch` and browsers refuse to connect. */
+const blockedPort = 10_080
 
 /** Returns addresses on 127.0.0.1 whose ports are currently free. */
 export async function freeAddresses(count: number): Promise<string[]> {
   const addresses: string[] = []
   while (addresses.length < count) {
     const port = firstPort + (portOffset++ % portsPerLane)
-    if (await isFree(port)) addresses.push(`127.0.0.1:${port}`)
+    if (port !== blockedPort && (await isFree(port))) addresses.push(`127.0.0.1:${port}`)
   }
   return addresses
 }
