@@ -34,13 +34,17 @@ export async function listTables(location: string): Promise<string[]> {
 
 /** Flips a bit in each table that contains `bytes`, which must be incompressible. Resolves to the paths. */
 export async function flipBitInTables(location: string, bytes: Uint8Array): Promise<string[]> {
+  return flipBitInFiles(await tablesOf(location), bytes)
+}
+
+async function flipBitInFiles(paths: readonly string[], bytes: Uint8Array): Promise<string[]> {
   const damaged: string[] = []
-  for (const path of await tablesOf(location)) {
+  for (const path of paths) {
     const content = await readFile(path)
     const at = content.indexOf(bytes)
     if (at < 0) continue
     content[at]! ^= 4
-    await writeFile(path, content)
+    await writeFile(path, content, { flag: 'r+' })
     damaged.push(path)
   }
   if (damaged.length === 0) throw new Error('No table contains the bytes')
@@ -52,15 +56,10 @@ export async function flipBitInTables(location: string, bytes: Uint8Array): Prom
  * shares the table.
  */
 export async function flipBitInCheckpoints(location: string, bytes: Uint8Array): Promise<void> {
-  for (const entry of await readdir(join(location, checkpointsDirectory), { recursive: true, withFileTypes: true })) {
-    if (!entry.isFile() || !entry.name.endsWith('.ldb')) continue
-    const path = join(entry.parentPath, entry.name)
-    const content = await readFile(path)
-    const at = content.indexOf(bytes)
-    if (at < 0) continue
-    content[at]! ^= 4
-    await writeFile(path, content, { flag: 'r+' })
-  }
+  const entries = await readdir(join(location, checkpointsDirectory), { recursive: true, withFileTypes: true })
+  const tables = entries.filter((entry) => entry.isFile() && entry.name.endsWith('.ldb'))
+  const paths = tables.map(({ parentPath, name }) => join(parentPath, name))
+  await flipBitInFiles(paths, bytes)
 }
 
 /**
