@@ -12,7 +12,7 @@ import {
   readArchivePage,
 } from '../../kv/codec/archive-protocol.js'
 import { Consistency } from '../../kv/codec/kv-protocol.js'
-import { PinAction } from '../../kv/codec/pin-protocol.js'
+import { PinAction, PinPurpose } from '../../kv/codec/pin-protocol.js'
 import { ArchiveOperation, ShardsMovedError } from '../../shard/client/operations.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
 import { PinTaker } from '../../shard/client/pins/pin-taker.js'
@@ -57,7 +57,7 @@ export class StoreSource {
 
   /** Establishes a point in time as a snapshot does. Nothing is read at its pins, so they end at once. */
   async takePoint(): Promise<Point> {
-    const request = { ranges: [{ gte: '', lt: null }], withHistory: false }
+    const request = { ranges: [{ gte: '', lt: null }], purpose: PinPurpose.point }
     const pins = await this.#taker.take(this.#shards, request, () => this.#wait)
     this.#taker.notify(PinAction.release, pins, pins.reports.keys()).catch(() => {})
     const revisions: number[] = []

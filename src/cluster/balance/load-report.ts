@@ -55,12 +55,7 @@ export class LoadReporter {
         const { operations, bytes, keys } = machine.loadOf(shard)
         return [shard, operations, bytes, keys] as const
       })
-      return [
-        group,
-        hasDesiredMembers(core.configuration, router.membersOf(group)),
-        shards,
-        machine.pins.open.length > 0,
-      ]
+      return [group, hasDesiredMembers(core.configuration, router.membersOf(group)), shards, machine.pins.hasReaders]
     })
   }
 

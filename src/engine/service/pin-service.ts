@@ -13,7 +13,14 @@ import { pinProtocolVersion } from '../../base/protocol.js'
 import type { Cancel } from '../../base/runtime.js'
 import { metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { ReplyStatus, type RequestHead } from '../../kv/codec/kv-protocol.js'
-import { maxHoldMs, PinAction, type PinRefusal, type PinStep, readPinStep } from '../../kv/codec/pin-protocol.js'
+import {
+  maxHoldMs,
+  PinAction,
+  PinPurpose,
+  type PinRefusal,
+  type PinStep,
+  readPinStep,
+} from '../../kv/codec/pin-protocol.js'
 import { maxPins } from '../machine/pins/pins.js'
 import { emptyBody, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
@@ -89,7 +96,7 @@ export class PinService {
       if (this.#holds.has(replica) || waitMs > 0) return decline(request, 'is busy with other snapshots', waitMs)
     }
     // If the history is not retained after all, a watch from the cursor reports the gap.
-    if (step.withHistory) this.#watches.retainNow(replica, step.shards)
+    if (step.purpose === PinPurpose.watch) this.#watches.retainNow(replica, step.shards)
     if (step.holdMs === 0) return propose(request, (index) => report(request, index, reply))
     const hold: Hold = { holder: step.holder, term: replica.term, lastBarrier: barriers.last }
     const end = () => this.#endHold(replica, hold)

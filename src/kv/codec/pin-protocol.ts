@@ -8,7 +8,7 @@ import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { TextRange } from '../footprint.js'
 import { readStamp } from './command.js'
-import { readFlag, readId, readList, readNumbers, readRange, writeNumbers, writeRange } from './commit-step.js'
+import { readId, readList, readNumbers, readRange, writeNumbers, writeRange } from './commit-step.js'
 import { type ReadKey, readReadKeys, readScanRequest, type ScanRequest } from './kv-protocol.js'
 
 const pinEntryType = 8
@@ -24,6 +24,13 @@ const maxRangesPerPin = 16
 
 export const PinAction = { begin: 1, confirm: 2, renew: 3, release: 4 } as const
 
+/**
+ * What pins are for: to be read, to be read and then watched from their cursor, or only to establish a point in time.
+ * `point` needs protocol version 4.
+ */
+export const PinPurpose = { read: 0, watch: 1, point: 2 } as const
+export type PinPurpose = (typeof PinPurpose)[keyof typeof PinPurpose]
+
 export interface PinStep {
   readonly action: (typeof PinAction)[keyof typeof PinAction]
   /** The reader that keeps the pins open. */
@@ -33,7 +40,7 @@ export interface PinStep {
   readonly shards?: readonly number[]
   /** For `begin`, how long responses may be held. For `confirm`, not 0 if they must have been held until now. */
   readonly holdMs?: number
-  readonly withHistory?: boolean
+  readonly purpose?: PinPurpose
   /** For `confirm`, the index at which the pins began. */
   readonly index?: number
   /** For `confirm`, the short ids of the prepared transactions that belong to the snapshot. */
@@ -65,13 +72,13 @@ export function isPinEntry(data: Uint8Array): boolean {
 }
 
 export function encodePinStep(step: PinStep): Uint8Array {
-  const { pins, shards = [], holdMs = 0, withHistory = false, index = 0, committed = [] } = step
+  const { pins, shards = [], holdMs = 0, purpose = PinPurpose.read, index = 0, committed = [] } = step
   const writer = new Writer().u8(pinEntryType).u16(0).u32(0).u8(step.action).latin1(step.holder).varint(pins.length)
   for (const { id, ranges } of pins) {
     writer.latin1(id).varint(ranges.length)
     for (const range of ranges) writeRange(writer, range)
   }
-  writeNumbers(writer, shards).varint(holdMs).u8(Number(withHistory)).varint(index).varint(committed.length)
+  writeNumbers(writer, shards).varint(holdMs).u8(purpose).varint(index).varint(committed.length)
   for (const id of committed) writer.text(id)
   return writer.finish()
 }
@@ -88,13 +95,14 @@ export function readPinStep(data: Uint8Array): Required<PinStep> & { readonly st
     pins: readList(reader, pinIdBytes, readPin),
     shards: readNumbers(reader),
     holdMs: reader.varint(),
-    withHistory: readFlag(reader),
+    purpose: reader.u8() as PinPurpose,
     index: reader.varint(),
     committed: readList(reader, 1, () => reader.text()),
   }
   reader.end()
-  const { action, pins, holdMs } = step
-  if (action < PinAction.begin || action > PinAction.release || holdMs > maxHoldMs) throw malformed()
+  const { action, pins, holdMs, purpose } = step
+  if (action < PinAction.begin || action > PinAction.release) throw malformed()
+  if (holdMs > maxHoldMs || purpose > PinPurpose.point) throw malformed()
   if (pins.length === 0 || pins.length > maxPinsPerStep || pins.some(({ ranges }) => ranges.length > maxRangesPerPin))
     throw malformed()
   return step

@@ -6,6 +6,7 @@ import { expect } from 'chai'
 import { parseName } from '../../../src/backup/archive/timeline.js'
 import { type MemberOptions, type Node, openNode, verifyArchive, verifyBackup } from '../../../src/index.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'
 import { archiveProblems } from '../../../src/status/archive.js'
 import { toMetrics } from '../../../src/status/metrics.js'
 import { tcp } from '../../../src/transport/tcp.js'
@@ -140,6 +141,23 @@ describe('the archive of a cluster', () => {
         for await (const { value } of kv.view<number>('accounts/').scan()) sum += value
         expect(sum).to.equal(0)
       })
+  })
+
+  scenario('does not postpone rebalancing, even if its pins are always open', async (site) => {
+    await using opened = await openCluster(site, 4)
+    const { cluster: admin, kv } = opened.node
+    await admin.drain('n4')
+    // The pins then last for a minute, as they do when the archiver stops in the middle of a point.
+    site.seams.replace(PinTaker, 'notify', () => async () => {})
+    await nextPoint(opened.node)
+    await admin.undrain('n4')
+    const hasReplica = async () => {
+      await kv.put('changing', '')
+      return [0, 1, 2].some((group) => admin.membersOf(group).includes('n4'))
+    }
+    await until(hasReplica, 'a replica on n4', 90_000, 1000)
+    await nextPoint(opened.node)
+    expect(await restoredContent(site.to)).to.deep.equal(await contentOf(kv))
   })
 
   scenario('survives a replaced archiver that stores its segment late', async (site) => {

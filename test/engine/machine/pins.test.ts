@@ -10,6 +10,7 @@ import {
   encodePinStep,
   PinAction,
   PinnedForm,
+  PinPurpose,
   type PinStep,
   readPinnedRead,
   readPinStep,
@@ -151,6 +152,21 @@ describe('Pins', () => {
       step(fixture, PinAction.renew, 'pin', { holder: 'second', atMs: 120_001 })
       expect(openIds(fixture)).to.deep.equal([])
     }))
+
+  for (const [name, expected] of [
+    ['read', { hasReaders: true, cursors: 0 }],
+    ['watch', { hasReaders: true, cursors: 1 }],
+    ['point', { hasReaders: false, cursors: 0 }],
+  ] as const)
+    it(`claim only what the purpose '${name}' needs`, () =>
+      withMachine((fixture) => {
+        const pins = [{ id: idOf('pin'), ranges: [{ gte: '', lt: null }] }]
+        const purpose = PinPurpose[name]
+        fixture.apply(encodePinStep({ action: PinAction.begin, holder: idOf(''), pins, shards, purpose }))
+        const kept = fixture.machine.pins
+        expect(openIds(fixture)).to.deep.equal(['pin'])
+        expect({ hasReaders: kept.hasReaders, cursors: kept.cursorPositions(0).length }).to.deep.equal(expected)
+      }))
 
   it('stay open for holders beyond the limit', () =>
     withMachine((fixture) => {

@@ -1,7 +1,14 @@
 /** Tests which steps PinTaker sends to each group, against leaders whose responses the test scripts. */
 import { expect } from 'chai'
 import { createAwaitWithin } from '../../../src/kv/calls/kv-conveniences.js'
-import { PinAction, type PinRefusal, type PinReport, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
+import {
+  PinAction,
+  PinPurpose,
+  type PinRefusal,
+  type PinReport,
+  type PinStep,
+  readPinStep,
+} from '../../../src/kv/codec/pin-protocol.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
 import type { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import type { PinOperation } from '../../../src/shard/client/operations.js'
@@ -13,15 +20,13 @@ const { begin, confirm, release } = PinAction
 const emptyReport: PinReport = { index: 1, revisions: [], commits: [], parts: [], resolved: [] }
 const shardIn = (group: number) => router.shardsOf(group)[0]!
 
-/** Takes pins in these groups. The first step gets `firstResponse`, and all others an empty report. */
-async function take(groups: number[], firstResponse: PinReport | PinRefusal) {
+const ranges = [{ gte: '', lt: null }]
+
+function newTaker(respond: (group: number, step: PinStep) => PinReport | PinRefusal) {
   const runtime = new SimulatedRuntime({ seed: 1 })
-  const responses = [firstResponse]
-  const actions: Record<number, number[]> = { 1: [], 2: [] }
-  const send = async ({ group, request }: PinOperation) => {
-    actions[group]!.push(readPinStep(request.payload).action)
-    return { body: Buffer.from(JSON.stringify(responses.shift() ?? emptyReport)) }
-  }
+  const send = async ({ group, request }: PinOperation) => ({
+    body: Buffer.from(JSON.stringify(respond(group, readPinStep(request.payload)))),
+  })
   const taker = new PinTaker({
     runtime,
     router,
@@ -30,7 +35,18 @@ async function take(groups: number[], firstResponse: PinReport | PinRefusal) {
     sender: { send } as unknown as OperationSender,
     awaitWithin: createAwaitWithin(runtime, 10_000, new AbortController().signal),
   })
-  const request = { ranges: [{ gte: '', lt: null }], withHistory: false }
+  return { runtime, taker }
+}
+
+/** Takes pins in these groups. The first step gets `firstResponse`, and all others an empty report. */
+async function take(groups: number[], firstResponse: PinReport | PinRefusal) {
+  const responses = [firstResponse]
+  const actions: Record<number, number[]> = { 1: [], 2: [] }
+  const { runtime, taker } = newTaker((group, { action }) => {
+    actions[group]!.push(action)
+    return responses.shift() ?? emptyReport
+  })
+  const request = { ranges, purpose: PinPurpose.read }
   const { reports } = await runtime.settle(taker.take(groups.map(shardIn), request, () => ({})))
   return { actions, pinnedGroups: [...reports.keys()] }
 }
@@ -38,6 +54,20 @@ async function take(groups: number[], firstResponse: PinReport | PinRefusal) {
 describe('PinTaker', () => {
   it('needs one step for a single group', async () => {
     expect(await take([1], emptyReport)).to.deep.equal({ actions: { 1: [begin], 2: [] }, pinnedGroups: [1] })
+  })
+
+  it('gives the calls that share an attempt the purpose that serves them all', async () => {
+    const { point, read, watch } = PinPurpose
+    const sent: unknown[] = []
+    const { runtime, taker } = newTaker((_, { purpose }) => {
+      sent.push(purpose)
+      return emptyReport
+    })
+    for (const purposes of [[point], [point, read], [read, watch, point]])
+      await runtime.settle(
+        Promise.all(purposes.map((purpose) => taker.take([shardIn(1)], { ranges, purpose }, () => ({})))),
+      )
+    expect(sent).to.deep.equal([point, read, watch])
   })
 
   it('releases all pins of an attempt that one group has declined', async () => {

@@ -6,7 +6,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { SortedBag } from '../../../base/sorted-keys.js'
-import type { PinReport } from '../../../kv/codec/pin-protocol.js'
+import type { PinPurpose, PinReport } from '../../../kv/codec/pin-protocol.js'
 import { contains, type TextRange } from '../../../kv/footprint.js'
 import type { ValueRecord } from '../records/value-record.js'
 
@@ -71,10 +71,9 @@ interface PinnedPart {
 }
 
 export class PinPoint {
-  /** Whether a watch may resume from here. */
-  hasCursor = false
   readonly index: number
   readonly timeMs: number
+  readonly purpose: PinPurpose
   /** The revision and the own time of each shard. */
   readonly shards = new Map<number, { readonly revision: number; readonly timeMs: number }>()
   /** The writes of the transactions that were committed, but not resolved. */
@@ -85,9 +84,10 @@ export class PinPoint {
   isDecided = false
   readonly #resolved: [number, number][] = []
 
-  constructor(index: number, timeMs: number) {
+  constructor(index: number, timeMs: number, purpose: PinPurpose) {
     this.index = index
     this.timeMs = timeMs
+    this.purpose = purpose
   }
 
   get report(): PinReport {

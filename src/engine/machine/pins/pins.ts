@@ -10,7 +10,7 @@
  */
 
 import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
-import { PinAction, type PinStep, pinGraceMs } from '../../../kv/codec/pin-protocol.js'
+import { PinAction, PinPurpose, type PinStep, pinGraceMs } from '../../../kv/codec/pin-protocol.js'
 import { LogClock } from '../log-clock.js'
 import type { PreparedPart, TransactionsRecord } from '../records/transactions-record.js'
 import type { ValueRecord } from '../records/value-record.js'
@@ -51,6 +51,11 @@ export class Pins {
     return this.open.reduce((sum, { versions }) => sum + versions.bytes, 0)
   }
 
+  /** Whether a snapshot may read from this replica. */
+  get hasReaders(): boolean {
+    return this.open.some(({ point }) => point.purpose !== PinPurpose.point)
+  }
+
   /** A repeated request can begin a second pin with the same id, so only the index identifies one. */
   find(id: string, index: number): Pin | undefined {
     return this.open.find((pin) => pin.point.index === index && pin.id === id)
@@ -70,7 +75,8 @@ export class Pins {
 
   /** Returns the positions in a shard from which the cursors of open snapshots would resume. */
   cursorPositions(shard: number): number[] {
-    return this.open.flatMap(({ point }) => (point.hasCursor ? (point.shards.get(shard)?.revision ?? []) : []))
+    const watched = this.open.filter(({ point }) => point.purpose === PinPurpose.watch)
+    return watched.flatMap(({ point }) => point.shards.get(shard)?.revision ?? [])
   }
 
   /** Applies the step at log index `index`, which it returns as the result's `revision`. */
@@ -78,7 +84,7 @@ export class Pins {
     const { action, holder } = step
     this.#idleClock = new LogClock()
     this.enforceLimits(timeMs)
-    if (action === PinAction.begin) this.#begin(step, new PinPoint(index, timeMs))
+    if (action === PinAction.begin) this.#begin(step, new PinPoint(index, timeMs, step.purpose))
     const ids = new Set(step.pins.map(({ id }) => id))
     for (const { point, holders } of this.open.filter(({ id }) => ids.has(id))) {
       // Holders beyond the limit share one entry, which expires but is never released.
@@ -95,7 +101,6 @@ export class Pins {
   #begin(step: Required<PinStep>, point: PinPoint): void {
     const { shards, isComplete, transactionsOf } = this.#options
     if (!step.shards.every(isComplete) || this.open.length + step.pins.length > maxPins) return
-    point.hasCursor = step.withHistory
     const pins = step.pins.map(({ id, ranges }) => new Pin(id, point, ranges))
     for (const shard of new Set(step.shards)) {
       const state = shards.get(shard)

@@ -11,7 +11,7 @@ import { getOrCreate } from '../../../base/get-or-create.js'
 import { pinProtocolVersion } from '../../../base/protocol.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
 import { type ReadKey, readReadResult } from '../../../kv/codec/kv-protocol.js'
-import { PinAction, PinnedForm, readKeyExpiry } from '../../../kv/codec/pin-protocol.js'
+import { PinAction, PinnedForm, PinPurpose, readKeyExpiry } from '../../../kv/codec/pin-protocol.js'
 import { encloses, type TextRange, textRangeOf } from '../../../kv/footprint.js'
 import type { ReadOptions, WaitOptions } from '../../../kv/kv.js'
 import { shardOf, shardOfRange, shardsOfRange } from '../../../kv/sharding.js'
@@ -51,7 +51,8 @@ export class ClusterSnapshots implements SnapshotBackend {
     const ranges = rangesOf(range)
     const all = new Set([range, ...ranges].flatMap((each) => shardsOfRange(each, router.shards)))
     const shards = [...all].filter((shard) => groups?.has(router.groupOf(shard)) ?? true)
-    const { id, holder, reports } = await this.#taker.take(shards, { ranges, withHistory: withCursor }, remaining)
+    const purpose = withCursor ? PinPurpose.watch : PinPurpose.read
+    const { id, holder, reports } = await this.#taker.take(shards, { ranges, purpose }, remaining)
     const { clusterId } = router.map
     const positions = new Map([...reports.values()].flatMap(({ revisions }) => revisions))
     const skipped = [...reports.values()].flatMap(({ resolved }) => resolved)

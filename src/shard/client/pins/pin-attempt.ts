@@ -16,6 +16,7 @@ import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import {
   encodePinStep,
   PinAction,
+  PinPurpose,
   type PinRefusal,
   type PinReport,
   type PinStep,
@@ -48,7 +49,7 @@ export interface TakenPins extends HeldPins {
 /** What one call needs of its pins. */
 export interface PinRequest {
   readonly ranges: readonly TextRange[]
-  readonly withHistory: boolean
+  readonly purpose: PinPurpose
   readonly resolve: (taken: TakenPins) => void
 }
 
@@ -131,8 +132,7 @@ export class PinAttempt {
     const shards = this.#shardsByGroup.get(group)!
     const step = { ...this.#identity, action: PinAction.begin, holdMs: this.#holdMs, shards }
     if (!this.#readGroups.has(group)) return this.#send(group, step)
-    const withHistory = this.#options.requests.some((request) => request.withHistory)
-    return this.#send(group, { ...step, pins: this.#pins, withHistory })
+    return this.#send(group, { ...step, pins: this.#pins, purpose: sharedPurpose(this.#options.requests) })
   }
 
   /** Returns the committed transactions. If the home of a part is not covered, it adds to `homes` and throws. */
@@ -182,6 +182,12 @@ export class PinAttempt {
     this.#awaitedGroups.add(group)
     return sendPinStep(this.#context, group, step, options).finally(() => this.#awaitedGroups.delete(group))
   }
+}
+
+/** Returns the purpose that serves all the requests. */
+function sharedPurpose(requests: readonly PinRequest[]): PinPurpose {
+  const has = (wanted: PinPurpose) => requests.some(({ purpose }) => purpose === wanted)
+  return [PinPurpose.watch, PinPurpose.read].find(has) ?? PinPurpose.point
 }
 
 /** Returns a random id for a pin or a holder. */
