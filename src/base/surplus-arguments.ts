@@ -5,7 +5,7 @@
  * 1. What a call receives because it serves as a callback passes silently, as far as it can be recognized: an index and
  *    its collection, the name of a signal, an event, an error or a test's context.
  * 2. The rest causes a warning, because it may be harmless, as in `.then(close)`. A call is refused only if its caller
- *    would rely on a protection that it never got: a lock, a limit or fence of a deletion, or a unique index.
+ *    would rely on a protection that it never got: a lock, a restriction of a deletion, or a unique index.
  * 3. A call without surplus arguments pays for one comparison.
  */
 
@@ -27,14 +27,36 @@ const lockTakers = new Map([
   ['election', 'campaign'],
 ])
 
+/** The options that narrow a `clear`, each with the options that would already do its work. */
+const restrictions = new Map([
+  ['fence', ['fence']],
+  ['limit', ['limit']],
+  ['gt', ['gt', 'gte']],
+  ['gte', ['gt', 'gte']],
+  ['lt', ['lt', 'lte']],
+  ['lte', ['lt', 'lte']],
+  ['prefix', ['prefix', 'gt', 'gte', 'lt', 'lte']],
+])
+
+/** Whether an option of this name certainly asks for a restriction. `names` are all the options of its object. */
+function isRestriction(option: string, value: unknown, names: readonly string[]): boolean {
+  // The `fence` of a lock's scope is a token, and the scope may be passed for its signal.
+  if (option === 'fence') return isObject(value)
+  if (option === 'limit') return Number.isFinite(value)
+  // Among other settings, a `prefix` may be that of the view itself.
+  if (option === 'prefix' && !names.every((name) => name in optionTable.clear)) return false
+  return value !== undefined && value !== null && value !== ''
+}
+
 /** Returns advice if a surplus option is certainly meant to protect data. `first` is the call's first argument. */
-function misplacedProtection(method: string, option: string, value: unknown, first: unknown): string | undefined {
+function misplacedProtection(method: string, option: string, surplus: unknown, first: unknown): string | undefined {
+  const { value } = Object.getOwnPropertyDescriptor(surplus, option)!
   if (option === 'unique' && value === true && /^with(Multi)?Index$/.test(method))
     return `call \`${method.replace('with', 'withUnique')}\` instead`
-  // The `fence` of a lock's scope is a token, and the scope may be passed for its signal.
-  const isRestriction = option === 'fence' ? isObject(value) : option === 'limit' && Number.isFinite(value)
-  const isMissing = method === 'clear' && isRestriction && Object(first)[option] === undefined
-  return isMissing ? 'move it into the first argument' : undefined
+  const isMissing = method === 'clear' && restrictions.get(option)?.every((name) => Object(first)[name] === undefined)
+  return isMissing && isRestriction(option, value, optionNamesOf(surplus))
+    ? 'move it into the first argument'
+    : undefined
 }
 
 /** The first statement of a public function or constructor, which passes its `arguments`. */
@@ -56,8 +78,7 @@ function reportSurplus(call: string, parameters: number, args: ArrayLike<unknown
         `${method}() only names a lock, and cannot use ${isFunction ? 'the function' : 'the options'} in argument ${index + 1}: call \`${taker}\` on its result`,
       )
     for (const name of names) {
-      const { value } = Object.getOwnPropertyDescriptor(args[index], name)!
-      const advice = misplacedProtection(method, name, value, args[0])
+      const advice = misplacedProtection(method, name, args[index], args[0])
       if (advice !== undefined)
         throw new InvalidArgumentError(`${method}() cannot use \`${name}\` in argument ${index + 1}: ${advice}`)
     }
@@ -69,7 +90,7 @@ export function warnOfIgnored(call: string, index: number, value: unknown): void
   const what = typeof value === 'function' ? 'never calls the function' : 'ignores the options'
   warnOnce(
     ignoredArgumentCode,
-    `${call}() ${what} in argument ${index + 1}: move it to where it belongs, or remove it. To use the call as a callback, wrap it in an arrow function`,
+    `${call}() ${what} in argument ${index + 1}: move that argument to where it belongs, or remove it. To use the call as a callback, wrap it in an arrow function`,
   )
 }
 

@@ -197,6 +197,11 @@ describe('a surplus argument', () => {
     for (const owner of [store.kv, view])
       for (const options of [{ fence }, { limit: 0 }])
         expect(() => loose(owner, 'clear')({ prefix: '' }, options)).to.throw(InvalidArgumentError, 'first argument')
+    for (const owner of [store.kv, view])
+      for (const bound of ['gt', 'gte', 'lt', 'lte'])
+        expect(() => loose(owner, 'clear')({ prefix: '' }, { [bound]: 'm' })).to.throw(InvalidArgumentError, bound)
+    expect(() => loose(view, 'clear')({ gte: 'a' }, { lt: 'b' })).to.throw(InvalidArgumentError, '`lt`')
+    expect(() => loose(view, 'clear')({}, { prefix: 'c', timeoutMs: 1 })).to.throw(InvalidArgumentError, '`prefix`')
     expect(await view.count()).to.equal(1)
     for (const kind of ['Index', 'MultiIndex'])
       expect(() => loose(view, `with${kind}`)('a', String, { unique: true })).to.throw(`withUnique${kind}`)
@@ -209,6 +214,10 @@ describe('a surplus argument', () => {
     for (const call of [
       () => clear(range, range),
       () => clear({ prefix: '' }, { limit: Number.POSITIVE_INFINITY }),
+      () => clear({ gt: 'a', lte: 'c' }, { gte: 'a', lt: 'd' }),
+      () => clear({ gte: 'ab', lt: 'ac' }, { prefix: 'a' }),
+      () => clear({}, { prefix: '', gte: '', lt: null }),
+      () => clear({}, { prefix: view.prefix, location: 'the settings of an application' }),
       () => store.lock('a').run((scope) => clear({ prefix: '' }, scope)),
       () => loose(view, 'withIndex')('a', String, { unique: false }),
       () => loose(view, 'withUniqueIndex')('a', String, { unique: true }),
