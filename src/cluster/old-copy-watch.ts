@@ -19,12 +19,17 @@ import { TaskFailures } from './balance/task-failures.js'
 import type { BalanceContext } from './member-context.js'
 
 const intervalMs = 1000
+/** A search for a clone ends about five seconds after its first response, but a peer may never get that response. */
+const maxPeerSearchMs = 10_000
 
 export class OldCopyWatch {
   readonly #context: BalanceContext
   readonly #loop: ControlLoop
   readonly #failures: TaskFailures
-  #startedMs = 0
+  /** When this node began to send its requests. */
+  #askedMs = 0
+  /** When the wait for the witnesses began, or last began again. */
+  #waitStartMs = 0
   #isStoring = false
   #isReleasing = false
 
@@ -36,7 +41,7 @@ export class OldCopyWatch {
 
   start(): void {
     const { engine, router, runtime } = this.#context
-    this.#startedMs = runtime.nowMs()
+    this.#askedMs = this.#waitStartMs = runtime.nowMs()
     engine.copyGuard.start(
       router.map.replicas,
       (node) => !router.node(node) && router.map.removed?.includes(node) === true,
@@ -54,22 +59,36 @@ export class OldCopyWatch {
   }
 
   #reconcile(): void {
-    const { engine, host, router, runtime, timers, messenger } = this.#context
+    const { engine, host, router, timers } = this.#context
     const { copyGuard } = engine
-    // The requests of a node that may be a clone go out only when its hold ends.
-    if (messenger.isHeld) {
-      this.#startedMs = runtime.nowMs()
-      copyGuard.abstainsUntilMs = this.#startedMs + timers.electionTimeoutMs
-    }
-    if (this.#peers.every((node) => copyGuard.hasHeard(node))) copyGuard.abstainsUntilMs = Number.NEGATIVE_INFINITY
+    this.#waitForWitnesses()
     for (const node of this.#peers) if (!copyGuard.isKnownTo(node)) host.requestStamps(node)
     copyGuard.prune((node) => router.node(node) !== undefined)
     this.#dropSuperseded()
     if (!this.#isStoring) inBackground(this.#store())
     if (!this.#isReleasing && copyGuard.held.length > 0) inBackground(this.#release())
-    // A replica grants no vote for an election timeout after it starts. Every reachable node should respond by then.
-    const isStarting = runtime.nowMs() - this.#startedMs < timers.electionTimeoutMs
-    this.#loop.wakeWithin(Math.min(intervalMs, isStarting ? timers.electionTimeoutMs / 5 : intervalMs))
+    this.#loop.wakeWithin(Math.min(intervalMs, this.#isWaiting ? timers.electionTimeoutMs / 5 : intervalMs))
+  }
+
+  /** A replica grants no vote for an election timeout after it starts. Every reachable node should respond by then. */
+  get #isWaiting(): boolean {
+    const { runtime, timers } = this.#context
+    return runtime.nowMs() - this.#waitStartMs < timers.electionTimeoutMs
+  }
+
+  /** A node that may be a clone sends no stamps, so the wait begins again while this node or a witness is one. */
+  #waitForWitnesses(): void {
+    const { engine, runtime, timers, messenger } = this.#context
+    const { copyGuard } = engine
+    const nowMs = runtime.nowMs()
+    const isWitnessSearching = [...copyGuard.searchingPeers].some((node) => !copyGuard.hasHeard(node))
+    copyGuard.searchingPeers.clear()
+    if (messenger.isHeld) this.#askedMs = nowMs
+    if (messenger.isHeld || (isWitnessSearching && this.#isWaiting && nowMs - this.#askedMs < maxPeerSearchMs)) {
+      this.#waitStartMs = nowMs
+      copyGuard.abstainsUntilMs = nowMs + timers.electionTimeoutMs
+    }
+    if (this.#peers.every((node) => copyGuard.hasHeard(node))) copyGuard.abstainsUntilMs = Number.NEGATIVE_INFINITY
   }
 
   /**

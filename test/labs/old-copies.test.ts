@@ -229,6 +229,28 @@ describe('an old copy of a data directory', () => {
     expect(String((await lab.call(a.node!.kv.get('order')))?.value)).to.equal('new')
   })
 
+  scenario('waits for a witness that has moved, and may not speak until it has ruled out a clone', async (lab) => {
+    const [a, b, c] = await lab.grow()
+    const terms = c.node!.status().groups.map(({ term }) => term)
+    c.kill()
+    const restore = takeImage(b.disk)
+    await lab.call(a.node!.kv.put('order', 'shipped'))
+    await lab.sleep(4000)
+    a.kill()
+    b.kill()
+    restore()
+    // The witness's old machine is switched off, so nothing refuses a connection to it.
+    const heal = lab.cut('a', 'b', 'c', 'moved')
+    const moved = lab.copyOf(a, 'moved').start()
+    b.start()
+    c.start()
+    await lab.until(() => b.node?.status().failedReplicas?.some(({ isOldCopy }) => isOldCopy) === true)
+    expect(c.node!.status().groups.map(({ term }) => term)).to.deep.equal(terms)
+    heal()
+    await lab.expectServing([moved, b, c])
+    expect(String((await lab.call(b.node!.kv.get('order')))?.value)).to.equal('shipped')
+  })
+
   it('is reported, but goes on serving the groups that have no other replica', async () => {
     const lab = new HealthLab(1)
     try {
@@ -265,6 +287,14 @@ describe('the exchange of stamps', () => {
     lab.seams.replace(DataDirectory, 'storeRecord', () => async () => void calls++)
     await lab.sleep(20_000)
     expect(calls).to.equal(0)
+  })
+
+  scenario('is awaited for a limited time from a member that calls, but gets no response', async (lab) => {
+    const [a, b, c] = await lab.grow()
+    for (const machine of [a, b, c]) machine.kill()
+    for (const { address } of [b, c]) lab.network.silence(address, a.address)
+    for (const machine of [a, b, c]) machine.start()
+    await lab.until(() => b.node?.status().groups.every(({ leader }) => leader !== null) === true, 15_000)
   })
 
   healthScenario('blocks no election and raises no suspicion if its records cannot be written', async (lab) => {

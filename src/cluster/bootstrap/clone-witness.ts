@@ -54,7 +54,7 @@ export class CloneWitness {
 
   constructor(context: MemberContext, self: () => ProcessIdentity, onRequest: (from: Address) => void) {
     this.#context = context
-    const { messenger, router } = context
+    const { engine, messenger, router } = context
     messenger.onPeerState((address, _state, _nodeId, _reason, isDown) => {
       if (this.#down.size >= maxDownAddresses) this.#down.clear()
       if (isDown) this.#down.add(address)
@@ -66,6 +66,7 @@ export class CloneWitness {
     messenger.handle(identifyMethod, () => encodeProcess(self()))
     messenger.handle(findOriginalMethod, async (from, request) => {
       onRequest(from.address)
+      if (router.node(from.nodeId) !== undefined) engine.copyGuard.searchingPeers.add(from.nodeId)
       const { finding, address } = await this.findOriginal(decodeProcess(request), from.address)
       return new Writer(64).u8(finding).text(address).finish()
     })

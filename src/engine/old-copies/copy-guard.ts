@@ -35,6 +35,8 @@ export class CopyGuard implements BundleStamps {
   readonly peers: PeerStamps
   /** The sole voters that went on running when this run was found to be an old copy. */
   spared: readonly Replica[] = []
+  /** The members that have lately asked for their original. They run, but send no stamps until that search ends. */
+  readonly searchingPeers = new Set<NodeId>()
   readonly #options: CopyGuardOptions
   readonly #lineage: OwnLineage
   /** By node: what it remembers of this directory, according to its last bundle. */
