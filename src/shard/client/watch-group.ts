@@ -202,7 +202,13 @@ export class WatchGroup {
   /** The watches that take no events now, but will continue from their positions. */
   get #paused(): WatchSubscriber[] {
     const watches = [...this.#waiting.keys(), ...this.#admitted.keys(), ...this.#suspended.keys()]
-    return watches.filter((watch) => !this.#lost.has(watch) && this.#waiting.get(watch) !== null)
+    return watches.filter((watch) => !this.#lost.has(watch) && !this.#isStarting(watch))
+  }
+
+  /** Whether a watch still lacks a position. It must not hit a gap yet, or it would never get that position. */
+  #isStarting(watch: WatchSubscriber): boolean {
+    const requested = this.#waiting.get(watch)
+    return requested !== undefined && !watch.shardsOf(this.#group).every((shard) => requested?.has(shard))
   }
 
   /** Returns the lowest position of any paused watch in each shard. */
@@ -232,8 +238,8 @@ export class WatchGroup {
         const watchedShards = watch.shardsOf(this.#group)
         // The watch's shards have changed since the request was sent.
         if (!watchedShards.every((shard) => requested?.has(shard) || current.has(shard))) continue
+        const isComplete = !this.#isStarting(watch)
         this.#waiting.delete(watch)
-        const isComplete = requested !== null && watchedShards.every((shard) => requested.has(shard))
         const positions = requested === null ? current : new Map(isComplete ? requested : [...current, ...requested])
         this.#admitted.set(watch, positions)
         if (!isComplete) watch.onStarted()

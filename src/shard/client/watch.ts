@@ -245,8 +245,13 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 
   onGap(group: number, missed: readonly OldestPosition[]): void {
-    this.#bufferOf(group).gap = missed
-    this.wake()
+    const report = () => {
+      this.#bufferOf(group).gap = missed
+      this.wake()
+    }
+    // The error's cursor needs the positions in all groups.
+    if (this.#isReady) report()
+    else this.ready.then(report, () => {})
   }
 
   onBookmarkDue(): void {

@@ -29,10 +29,11 @@ interface Poll {
 class Groups {
   readonly runtime = new SimulatedRuntime({ seed: 1 })
   readonly polls: Poll[] = []
+  readonly owners = [1, 2, 1, 2]
   readonly hub = new WatchHub({
     runtime: this.runtime,
     shards: () => shards,
-    groupOf: (shard) => 1 + (shard % 2),
+    groupOf: (shard) => this.owners[shard]!,
     checkPermission: async () => null,
     poll: (group, request, signal) =>
       new Promise((resolve, fail) => {
@@ -240,6 +241,39 @@ describe('WatchStream', () => {
     expect(positionsOf((error as CompactedError).oldest)).to.deep.equal([1, 0, 40, 0])
     expect((await watch[Symbol.asyncIterator]().next()).done).to.equal(true)
     expect(other.cursor).to.be.a('string')
+  })
+
+  it('becomes ready, and then reports the gap, if a shard moves and is compacted while it starts', async () => {
+    const groups = new Groups()
+    const watch = groups.watch()
+    await groups.begin(1)
+    await settled()
+    groups.owners[2] = 2
+    groups.hub.reassign()
+    const gap = new HistoryMissingError([{ shard: 2, after: 40, latest: 50 }])
+    let failure: unknown
+    void watch.ready.then(() => take(watch, 1)).catch((error: unknown) => (failure = error))
+    for (let round = 0; round < 10; round++) {
+      await settled()
+      for (const { request, answer, fail } of groups.polls.splice(0)) {
+        const { positions } = request
+        if (positions.some(({ shard, after, needed }) => shard === 2 && (needed ?? after) === 0)) fail(gap)
+        else answer(positions.map(({ shard, after }) => ({ shard, position: after ?? 7, events: [] })))
+      }
+    }
+    expect(failure).to.be.instanceOf(CompactedError)
+    expect(positionsOf((failure as CompactedError).oldest)).to.deep.equal([0, 7, 40, 7])
+  })
+
+  it('reports a gap only when all groups have started, so that the cursor is complete', async () => {
+    const groups = new Groups()
+    const failure = take(groups.watch(), 1).catch((error: unknown) => error)
+    await groups.begin(1)
+    ;(await groups.next(1)).fail(new HistoryMissingError([{ shard: 2, after: 40, latest: 50 }]))
+    await groups.begin(2, 7)
+    const error = await failure
+    expect(error).to.be.instanceOf(CompactedError)
+    expect(positionsOf((error as CompactedError).oldest)).to.deep.equal([0, 7, 40, 7])
   })
 
   it('fails a watch whose cursor is ahead of the shard, while other watches continue', async () => {
