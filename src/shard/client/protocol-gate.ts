@@ -34,6 +34,8 @@ export async function awaitProtocolVersion(
     }
   } catch (error) {
     if (!(error instanceof UnavailableError && error.code === 'TIMEOUT')) throw error
+    // The cluster became ready after the last poll.
+    if (hasProtocolVersion(context, version)) throw error
     const reason = context.whyWaiting?.()
     if (sender.isPaused || reason !== undefined)
       throw new UnavailableError(

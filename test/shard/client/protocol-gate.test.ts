@@ -1,0 +1,26 @@
+/** Tests the error of a call whose deadline passes while it waits for its cluster's protocol version. */
+import { expect } from 'chai'
+import { UnavailableError } from '../../../src/base/errors.js'
+import { awaitProtocolVersion } from '../../../src/shard/client/protocol-gate.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
+
+/** Waits for version 2. The cluster reaches `lastVersion` between the last poll and the deadline. */
+function timeOutAt(lastVersion: number): Promise<unknown> {
+  const router = { protocolVersion: 1, map: { nodes: [] } }
+  const awaitWithin = async () => {
+    router.protocolVersion = lastVersion
+    throw new UnavailableError('The deadline passed', 'TIMEOUT')
+  }
+  const context = { runtime: new SimulatedRuntime({ seed: 1 }), router, sender: { isPaused: false }, awaitWithin }
+  return awaitProtocolVersion(context as never, 2, 'Transactions', {} as never).catch((error: unknown) => error)
+}
+
+describe('the wait for a protocol version', () => {
+  it('is refused if the cluster is too old at the deadline', async () => {
+    expect(await timeOutAt(1)).to.include({ code: 'WRONG_PROTOCOL', retryable: false })
+  })
+
+  it('can be retried if the version has arrived just before the deadline', async () => {
+    expect(await timeOutAt(2)).to.include({ code: 'TIMEOUT', retryable: true })
+  })
+})
