@@ -260,7 +260,7 @@ export class CloneGuard {
     const { nodeId, directory, router, stop } = this.#options
     const mark = { clusterId: router.map.clusterId, original: address }
     const recorded = this.#leftAddress === undefined ? undefined : directory.storeCloneMark(mark).catch(() => {})
-    const text = `Node ${nodeId} of this cluster is already running at ${address}, so ${directory.location} is a second copy of its data directory. To add a node, start it with an empty directory, a new \`id\` and \`seeds\`. To move a node, stop it before you copy its directory`
+    const text = `Node ${nodeId} of this cluster is already running at ${address}, so ${directory.location} is one of two copies of its data directory. The first to start runs, even if it is the older one: delete neither before you know which is which. To add a node, start it with an empty directory, a new \`id\` and \`seeds\`. To move a node, stop it before you copy its directory`
     stop(new RefusedError('ID_IN_USE', text), recorded)
   }
 
