@@ -172,11 +172,8 @@ export class SimulatedNetwork {
     const endpoint = this.#endpoints.get(to)
     if (endpoint === undefined) return
     endpoint.peers.delete(of)
-    endpoint.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () => {
-      // A frame may have overtaken this report. The next one must then count as a new connection.
-      endpoint.peers.delete(of)
-      endpoint.lost(of, isDown)
-    })
+    const delayUs = this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs)
+    endpoint.process.complete(delayUs, () => endpoint.lost(of, isDown))
   }
 
   transmit(from: SimulatedEndpoint, to: Address, frame: Uint8Array): void {
@@ -294,7 +291,7 @@ class SimulatedEndpoint implements Transport {
       this.#onFrame(from, frame)
     } catch {
       // The frame is invalid. A connection-oriented transport would close the connection.
-      if (this.peers.delete(from)) this.lost(from)
+      if (this.peers.has(from)) this.lost(from)
     }
   }
 
@@ -304,6 +301,8 @@ class SimulatedEndpoint implements Transport {
   }
 
   lost(peer: Address, isDown = false): void {
+    // The next frame counts as a new connection, even if another one has overtaken this report.
+    this.peers.delete(peer)
     if (this.#onFrame !== null) this.#onPeerState?.(peer, 'lost', undefined, isDown)
   }
 

@@ -82,31 +82,39 @@ export class RevertTrials {
 
   async #try(trial: RevertTrial): Promise<void> {
     const { world, members, checker, map, count, trace } = this.#environment
+    // A node that has moved takes a while to open, and would otherwise run unnoticed.
+    await this.#until(() => members.every(({ state }) => state !== 'opening'), 'a node does not open')
     const running = members.filter(({ up }) => up)
     const names = checker.group(metaGroup).configuration!.voters.map(nodeOf)
     const voters = running.filter(({ name }) => names.includes(name))
     const victim = voters.splice(trial.victim % voters.length, 1)[0]!
     const laggard = voters[trial.laggard % voters.length]
-    if (laggard === undefined || !this.#canLose(victim) || !this.#canLose(laggard)) return
+    const witness = voters.find((node) => node !== laggard)
+    if (laggard === undefined || witness === undefined || !this.#canLose(victim) || !this.#canLose(laggard)) return
     if (trial.isLaggardUnaware) laggard.crash(true)
     if (!trial.isRunning) victim.crash(true)
     const groups = JSON.stringify(map().groups)
     const restoreDisk = takeImage(victim.disk)
     const restoreLogs = checker.onImage(victim.name)
+    const replicas = checker.replicasOn(victim.name)
     victim.start()
+    // A node that has moved writes nothing that others hear of until it has ruled out a clone.
+    await this.#until(() => victim.node?.status().catchingUp?.length === 0, `${victim.name} does not catch up`)
     await this.#commit()
     await world.runFor(knownAfterUs)
     laggard.crash(true)
     await this.#commit()
     // The checker cannot follow a replica that returns after it was destroyed.
-    if (JSON.stringify(map().groups) === groups) {
+    const isKept = replicas.every((replica) => checker.replicasOn(victim.name).includes(replica))
+    if (isKept && JSON.stringify(map().groups) === groups) {
       for (const node of running) node.crash(true)
       count('reverted')
       trace(victim.name, 'reverted')
       restoreDisk()
-      for (const replica of restoreLogs()) this.#reverted.add(replica)
+      restoreLogs()
+      for (const replica of replicas) this.#reverted.add(replica)
       this.#unnoticed = victim.name
-      await this.#tempt(victim, laggard, voters.find((node) => node !== laggard)!, trial)
+      await this.#tempt(victim, laggard, witness, trial)
     }
     for (const node of running) node.start()
     await this.#until(() => this.#isRefilled(victim), `${victim.name} is not refilled`)

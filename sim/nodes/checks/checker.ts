@@ -247,8 +247,13 @@ export class NodeInvariants {
     this.#stored.delete(node)
   }
 
-  /** Called when an image of a disk is taken. The result reverts the logs to it, and lists their members and groups. */
-  onImage(node: string): () => string[] {
+  /** Lists the member and the group of each log on a node's disk. */
+  replicasOn(node: string): string[] {
+    return [...(this.#stored.get(node) ?? [])].map(([group, { member }]) => `${member} ${group}`)
+  }
+
+  /** Called when an image of a disk is taken. The result reverts the logs to it. */
+  onImage(node: string): () => void {
     const image = [...(this.#stored.get(node) ?? [])].map(([group, { member, hardState, shape }]) => {
       const copy = Object.assign(new StoredLog(), { member, hardState })
       copy.shape.copyFrom(shape)
@@ -260,7 +265,6 @@ export class NodeInvariants {
       this.#stored.set(node, new Map(image))
       // A check of the replicas reports those of an old copy as corrupt.
       for (const [group] of image) this.#corrupted.add(`${node} ${group}`)
-      return image.map(([group, { member }]) => `${member} ${group}`)
     }
   }
 

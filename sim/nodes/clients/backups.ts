@@ -64,8 +64,9 @@ export class NodeBackups {
   /** The process of each backup or write chain in progress. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
-  /** The barrier indexes of the backup that each process is taking. */
+  /** The barrier indexes of each process's latest attempt at a backup. */
   readonly #barriers = new WeakMap<SimulatedProcess, Map<number, number>>()
+  readonly #disturbed = new WeakSet<SimulatedProcess>()
 
   constructor(environment: BackupsEnvironment, seams: Seams) {
     this.#environment = environment
@@ -78,14 +79,14 @@ export class NodeBackups {
         return open.call(this, signal)
       }
     })
-    const barriersOf = (process: SimulatedProcess) => this.#barriers.get(process)
+    const onAttempt = (process: SimulatedProcess) => this.#barriers.set(process, new Map())
     const random = world.stream('cuts')
     seams.replace(Leaders, 'request', (send) => {
       return async function (request) {
         const { entry, signal, method } = request
         const process = world.current
         // A failed attempt is retried, possibly with different groups.
-        if (process !== null && method === LeaderMethod.hold) barriersOf(process)?.clear()
+        if (process !== null && method === LeaderMethod.hold) onAttempt(process)
         if (
           process !== null &&
           entry !== undefined &&
@@ -134,20 +135,22 @@ export class NodeBackups {
     const { world, checker } = this.#environment
     process.complete(0, () => {
       const startUs = world.nowUs
-      const barriers = new Map<number, number>()
+      let barriers = new Map<number, number>()
       const chunks: Uint8Array[] = []
       const writable = new Writable({
-        write(chunk: Uint8Array, _encoding, done) {
+        write: (chunk: Uint8Array, _encoding, done) => {
+          // The node's next backup may begin before this one resolves, but not before its last write.
+          barriers = this.#barriers.get(process) ?? barriers
           chunks.push(chunk)
           done()
         },
       })
       const backup = node.cluster.backup(writable, { timeoutMs })
-      // A node takes one backup at a time. A second one is refused, and must not replace the barriers of the first.
-      if (!this.#barriers.has(process)) this.#barriers.set(process, barriers)
-      const isOwn = this.#barriers.get(process) === barriers
+      // A node takes one backup at a time, and refuses a second one.
+      const isFirst = !this.#disturbed.has(process)
+      this.#disturbed.add(process)
       let isDone = false
-      if (isOwn) this.disturb(node, process, () => isDone)
+      if (isFirst) this.disturb(node, process, () => isDone)
       const checked = backup
         .then(
           () => this.#check({ node: name, startUs, barriers }, chunks),
@@ -164,7 +167,7 @@ export class NodeBackups {
         })
         .finally(() => {
           isDone = true
-          if (isOwn) this.#barriers.delete(process)
+          if (isFirst) this.#disturbed.delete(process)
         })
       this.track(process, checked)
     })
