@@ -11,7 +11,7 @@
 import { existsSync, watch } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import { messageOf } from '../../../src/base/errors.js'
+import { InvalidArgumentError, messageOf } from '../../../src/base/errors.js'
 import { isTransient } from '../../../src/base/retry.js'
 import { listSetAside } from '../../../src/engine/storage/directory/set-aside.js'
 import { until } from '../../support/conditions.js'
@@ -122,7 +122,9 @@ async function tryToLead({ operator }: FaultContext, node: NodeProcess): Promise
     for (const { group } of groups) await operator.cluster.transfer(group, node.id, { timeoutMs: transferTimeoutMs })
     return true
   } catch (error) {
-    if (!isTransient(error, { idempotent: true })) throw error
+    // While a rebalancing moves a replica, the operator's map and the group's voters differ.
+    const isMoving = error instanceof InvalidArgumentError && error.message.includes('is not a voter')
+    if (!isMoving && !isTransient(error, { idempotent: true })) throw error
     return false
   }
 }
