@@ -12,7 +12,7 @@ import { encodeMoveEntry, MoveAction } from '../../src/kv/codec/move-entry.js'
 import { encodeRestoreEntry, RestoreAction } from '../../src/kv/codec/restore-entry.js'
 import { EntryKind } from '../../src/raft/types.js'
 import { endOf } from '../support/child.js'
-import { failureOf } from '../support/conditions.js'
+import { failureOf, until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { locationsOf, unpackRelease } from '../support/release-directories.js'
 import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
@@ -39,7 +39,7 @@ async function restored(file: string, names: readonly string[]) {
   return entries.flatMap((entry) => (entry ? [Buffer.from(entry.value).toString()] : []))
 }
 
-/** Leaves the stopped nodes a and b. With two replicas, each has all writes. */
+/** Leaves the stopped nodes a and b. With two replicas, each has applied all writes. */
 async function fill(site: Site, replicas: number, { openNode, tcp } = currentBuild): Promise<string[]> {
   await site.assignAddresses('a', 'b')
   const bootstrap = { nodes: site.list('a', 'b'), groups: 2, replicas }
@@ -50,6 +50,11 @@ async function fill(site: Site, replicas: number, { openNode, tcp } = currentBui
     )
   const values = keys.map(() => randomBytes(2000).toString('hex'))
   await Promise.all(keys.map((key, at) => site.nodes.get('a')!.kv.put(key, values[at]!, { timeoutMs: 60_000 })))
+  // A follower that has not learned of the commit has the writes only in its log, but some tests damage the state.
+  const replicasOf = (id: string) => site.nodes.get(id)!.status().groups
+  const isApplied = ({ appliedIndex, lastIndex }: { appliedIndex: number; lastIndex: number }) =>
+    appliedIndex === lastIndex
+  await until(() => ['a', 'b'].flatMap(replicasOf).every(isApplied), 'both nodes have applied their logs')
   await site.close('a', 'b')
   return values
 }
