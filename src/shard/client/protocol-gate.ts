@@ -34,9 +34,10 @@ export async function awaitProtocolVersion(
     }
   } catch (error) {
     if (!(error instanceof UnavailableError && error.code === 'TIMEOUT')) throw error
+    // This comes first, because a threaded node answers it with the engine's latest map.
+    const reason = context.whyWaiting?.()
     // The cluster became ready after the last poll.
     if (hasProtocolVersion(context, version)) throw error
-    const reason = context.whyWaiting?.()
     if (sender.isPaused || reason !== undefined)
       throw new UnavailableError(
         withReason('The deadline passed before this node had joined its cluster', reason),
@@ -47,7 +48,7 @@ export async function awaitProtocolVersion(
     )
     throw new RefusedError(
       'WRONG_PROTOCOL',
-      `${feature} need protocol version ${version}, but the cluster is at version ${router.protocolVersion}: start these nodes with this release, or remove them: ${outdated.map(({ id }) => id).join(', ')}`,
+      `${feature} need protocol version ${version}, but the cluster is at version ${router.protocolVersion}. If these nodes have only just started, try again. Otherwise start them with this release, or remove them: ${outdated.map(({ id }) => id).join(', ')}`,
     )
   }
 }

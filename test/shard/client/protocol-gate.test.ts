@@ -4,14 +4,21 @@ import { UnavailableError } from '../../../src/base/errors.js'
 import { awaitProtocolVersion } from '../../../src/shard/client/protocol-gate.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
-/** Waits for version 2. The cluster reaches `lastVersion` between the last poll and the deadline. */
-function timeOutAt(lastVersion: number): Promise<unknown> {
+/**
+ * Waits for version 2. The cluster reaches `lastVersion` between the last poll and the deadline. Asking a threaded node
+ * why it waits fetches the engine's map, which is at `engineVersion`.
+ */
+function timeOutAt(lastVersion: number, engineVersion = lastVersion): Promise<unknown> {
   const router = { protocolVersion: 1, map: { nodes: [] } }
   const awaitWithin = async () => {
     router.protocolVersion = lastVersion
     throw new UnavailableError('The deadline passed', 'TIMEOUT')
   }
-  const context = { runtime: new SimulatedRuntime({ seed: 1 }), router, sender: { isPaused: false }, awaitWithin }
+  const whyWaiting = () => {
+    router.protocolVersion = engineVersion
+  }
+  const runtime = new SimulatedRuntime({ seed: 1 })
+  const context = { runtime, router, sender: { isPaused: false }, awaitWithin, whyWaiting }
   return awaitProtocolVersion(context as never, 2, 'Transactions', {} as never).catch((error: unknown) => error)
 }
 
@@ -22,5 +29,9 @@ describe('the wait for a protocol version', () => {
 
   it('can be retried if the version has arrived just before the deadline', async () => {
     expect(await timeOutAt(2)).to.include({ code: 'TIMEOUT', retryable: true })
+  })
+
+  it("can be retried if only the engine's thread knew of the version at the deadline", async () => {
+    expect(await timeOutAt(1, 2)).to.include({ code: 'TIMEOUT', retryable: true })
   })
 })
