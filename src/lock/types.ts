@@ -288,6 +288,8 @@ export interface Locks extends AsyncDisposable {
   /**
    * Acquires the lock if it is free and has no waiters. Otherwise resolves to null.
    *
+   * @throws UnavailableError or OutcomeUnknownError if the store does not respond within `timeoutMs`. You do not hold
+   * the lock then, and an entry that the attempt left in the lock's queue is removed in the background.
    * @example
    * await using handle = await locks.tryAcquire('report')
    * if (handle === null) console.log('Another process is writing the report')
