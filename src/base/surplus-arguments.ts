@@ -27,7 +27,13 @@ const lockTakers = new Map([
   ['election', 'campaign'],
 ])
 
-/** The options that narrow a `clear`, each with the options that would already do its work. */
+/** The methods that delete a range, each with the way to restrict the deletion. */
+const deletions = new Map([
+  ['clear', 'move it into the first argument'],
+  ['destroy', 'call `clear` with it instead'],
+])
+
+/** The options that narrow a deletion, each with the options that would already do its work. */
 const restrictions = new Map([
   ['fence', ['fence']],
   ['limit', ['limit']],
@@ -53,10 +59,8 @@ function misplacedProtection(method: string, option: string, surplus: unknown, f
   const { value } = Object.getOwnPropertyDescriptor(surplus, option)!
   if (option === 'unique' && value === true && /^with(Multi)?Index$/.test(method))
     return `call \`${method.replace('with', 'withUnique')}\` instead`
-  const isMissing = method === 'clear' && restrictions.get(option)?.every((name) => Object(first)[name] === undefined)
-  return isMissing && isRestriction(option, value, optionNamesOf(surplus))
-    ? 'move it into the first argument'
-    : undefined
+  const isMissing = restrictions.get(option)?.every((name) => Object(first)[name] === undefined)
+  return isMissing && isRestriction(option, value, optionNamesOf(surplus)) ? deletions.get(method) : undefined
 }
 
 /** The first statement of a public function or constructor, which passes its `arguments`. */

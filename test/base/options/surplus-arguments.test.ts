@@ -202,6 +202,8 @@ describe('a surplus argument', () => {
         expect(() => loose(owner, 'clear')({ prefix: '' }, { [bound]: 'm' })).to.throw(InvalidArgumentError, bound)
     expect(() => loose(view, 'clear')({ gte: 'a' }, { lt: 'b' })).to.throw(InvalidArgumentError, '`lt`')
     expect(() => loose(view, 'clear')({}, { prefix: 'c', timeoutMs: 1 })).to.throw(InvalidArgumentError, '`prefix`')
+    for (const options of [{ fence }, { limit: 0 }, { lt: 'b' }])
+      expect(() => loose(view, 'destroy')({}, options)).to.throw(InvalidArgumentError, 'call `clear`')
     expect(await view.count()).to.equal(1)
     for (const kind of ['Index', 'MultiIndex'])
       expect(() => loose(view, `with${kind}`)('a', String, { unique: true })).to.throw(`withUnique${kind}`)
@@ -219,6 +221,7 @@ describe('a surplus argument', () => {
       () => clear({}, { prefix: '', gte: '', lt: null }),
       () => clear({}, { prefix: view.prefix, location: 'the settings of an application' }),
       () => store.lock('a').run((scope) => clear({ prefix: '' }, scope)),
+      () => store.lock('a').run((scope) => loose(view, 'destroy')({}, scope)),
       () => loose(view, 'withIndex')('a', String, { unique: false }),
       () => loose(view, 'withUniqueIndex')('a', String, { unique: true }),
     ])
