@@ -87,7 +87,6 @@ const slow = [
   'integration/views/index-timing',
   'integration/views/indexes',
   'integration/views/operators',
-  'integration/views/side-by-side',
   'engine/storage/leveldb/checkpoint.test',
   'command/lock',
   'cluster/balance/zones',

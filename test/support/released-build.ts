@@ -27,6 +27,7 @@ export const releaseCommits = {
   '0.1.0': 'a44f664',
   '0.2.0': '170a57d',
   '0.3.0': '0c16b7a',
+  '0.4.0': 'fcedf647',
 } as const
 
 export type Release = keyof typeof releaseCommits
