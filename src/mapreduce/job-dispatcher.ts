@@ -8,8 +8,7 @@
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
 
-import { ClosedError, InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
-import { objectJobProtocolVersion, storeJobProtocolVersion } from '../base/protocol.js'
+import { ClosedError, InvalidArgumentError, messageOf } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { JobCancelledError } from './api/errors.js'
@@ -114,27 +113,16 @@ export class JobDispatcher {
     return this.#follow(jobId, events, controller)
   }
 
-  /** Refuses a new job that this node may not run, or whose tasks and record older nodes would not understand. */
+  /** Refuses a new job that this node may not run, and makes one that relies on the cluster's map wait for it. */
   async #admit(job: CheckedOptions, signal: AbortSignal): Promise<void> {
     const { id, input, output } = job
-    const urls = urlsOf(job)
     const access = new ObjectAccess(this.#context.jobStorage)
-    for (const url of urls) {
+    for (const url of urlsOf(job)) {
       checkScheme(url, output.kind === 'folder' && url === output.path ? 'output' : 'input')
       await access.locate(url)
     }
-    if (urls.length > 0 || (output.kind === 'view' && (output.range ?? output.keepUndoMs) !== undefined))
-      await this.#requireProtocol(objectJobProtocolVersion, 'a URL, `keepUndoMs` or a range of its output view', signal)
-    else if (id !== undefined || input.kind === 'ranges' || output.kind === 'view')
-      await this.#requireProtocol(storeJobProtocolVersion, 'a view, a range, a snapshot or an id', signal)
-  }
-
-  async #requireProtocol(wanted: number, features: string, signal: AbortSignal): Promise<void> {
-    if (((await this.#context.placement?.protocolVersion?.(signal, wanted)) ?? wanted) < wanted)
-      throw new RefusedError(
-        'WRONG_PROTOCOL',
-        `A job with ${features} needs protocol version ${wanted}: upgrade all nodes first`,
-      )
+    if (id !== undefined || input.kind === 'ranges' || output.kind === 'view')
+      await this.#context.placement?.ready?.(signal)
   }
 
   #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {

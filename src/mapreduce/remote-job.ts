@@ -148,17 +148,10 @@ async function pollEvents(
   signal: AbortSignal,
 ): Promise<void> {
   const { messenger, runtime, jobId, timing, emit } = options
-  const request = (method: string, payload: Uint8Array) =>
-    messenger.request(address, method, payload, { timeoutMs: followWaitMs * 2, signal })
   const poll = async () => {
-    try {
-      return eventsReply.decode(await request(RecordMethod.events, eventsRequest.encode({ jobId, ...position })))
-    } catch (error) {
-      if ((error as { code?: unknown }).code !== 'UNKNOWN_METHOD') throw error
-      // A node of 0.1.0 reports only the progress.
-      const reply = await request(RecordMethod.follow, followRequest.encode({ jobId, seen: position.seen }))
-      return { ...followReply.decode(reply), received: 0, events: [] }
-    }
+    const payload = eventsRequest.encode({ jobId, ...position })
+    const requestOptions = { timeoutMs: followWaitMs * 2, signal }
+    return eventsReply.decode(await messenger.request(address, RecordMethod.events, payload, requestOptions))
   }
   try {
     for (;;) {

@@ -5,8 +5,6 @@
  * Invariant: the order of construction, start and close is deterministic, because the node simulator replays by seed.
  */
 
-import { jobProtocolVersion } from '../base/protocol.js'
-import { pause } from '../base/waiting.js'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
 import { RequestedChecks } from '../cluster/check/requested-checks.js'
@@ -15,7 +13,6 @@ import type { MapEditor } from '../cluster/map-keeper.js'
 import { createNodeLocks } from '../lock/locks.js'
 import type { Placement } from '../mapreduce/api/runner-context.js'
 import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
-import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { statusOfCluster } from '../status/cluster-status.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
@@ -26,9 +23,6 @@ import { Node, type NodeParts } from './node.js'
 import type { CommonOptions } from './options.js'
 import { closeLocks, Shutdown } from './shutdown.js'
 import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
-
-const versionWaitMs = 2000
-const versionPollMs = 100
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
 export interface NodeBase
@@ -83,24 +77,12 @@ function placementOf(base: NodeBase, isBootstrapping: () => boolean): Placement 
     get shards() {
       return router.shards
     },
-    protocolVersion: async (signal, wanted = jobProtocolVersion) => {
-      // A cluster has no version before its bootstrap has ended. A read waits for that, or says who is missing.
-      if (router.protocolVersion < wanted && isBootstrapping()) await keeper.latest({ signal })
-      return awaitProtocolVersion(base, wanted, signal)
+    ready: async (signal) => {
+      // A read waits until the bootstrap has ended, or says who is missing.
+      if (isBootstrapping()) await keeper.latest({ signal })
     },
     isScattered: () => router.dataGroups.some(isMissingOnSomeNode),
     holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
     scan: (shard, options) => client.scanShard(shard, options),
   }
-}
-
-/** A cluster's version rises only a moment after its last node has been upgraded, so this waits briefly for it. */
-async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, wanted: number, signal: AbortSignal) {
-  const deadlineMs = runtime.nowMs() + versionWaitMs
-  let version = router.protocolVersion
-  while (version < wanted && runtime.nowMs() < deadlineMs) {
-    await pause(runtime, versionPollMs, signal)
-    version = protocolVersionOf(await keeper.latest({ timeoutMs: versionWaitMs, signal }).catch(() => router.map))
-  }
-  return version
 }

@@ -110,7 +110,7 @@ export function removalOf(records: QueueRecords, id: string, location: Location)
   const { job, entry } = location
   if (!records.isStarted(entry)) return records.dequeue(job)
   const cancelled = records.put(records.cancelledPrefix + id, entry.revision, cancelledTtlMs)
-  // A worker of 0.1.0 is fenced by its claim, so that it cannot put the job back.
+  // The claim goes too, or it would hold up a new job with the same id.
   return [...records.dequeue(job), { delete: records.claimPrefix + id }, cancelled]
 }
 

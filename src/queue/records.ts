@@ -6,7 +6,7 @@
  *     jobs/PRIORITY/DUE/ID   a tracked job: one with an id of the caller's or options of its own, or one that was moved
  *     status/ID              the current key of a tracked job, or its result
  *     taken/ID               a worker's claim on a job, which expires unless the worker renews it
- *     alone/ID               a marker with a TTL that only workers of 0.2.0 use
+ *     alone/ID               a marker with a TTL that workers of 0.2.0 stored; it is ignored
  *     cancelled/ID           tells the worker of a running job to stop; the value is the revision of the job
  *     failed/ID              a dead-lettered job
  *
@@ -18,9 +18,6 @@
  * 1. A stored id contains a `{tag}`, so all keys of a job are in one shard.
  * 2. A claim rewrites a job in place. A job with version 1 is therefore unclaimed, and a job with a higher version, an
  *    attempt and no claim was interrupted.
- * 3. Workers of the release that has only plain jobs share `ready/`, `taken/` and `failed/`. They never see a tracked
- *    job, whose options they would ignore.
- * 4. 0.2.0 can read and cancel every job. To its workers, a job in a second lane is never due.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
@@ -211,7 +208,7 @@ export function newJobId(runtime: Runtime, tag: string, plainDueMs: number | und
   return `${formatTag(tag)}${random}-${plainDueMs === undefined ? 't' : Math.ceil(plainDueMs)}`
 }
 
-/** Returns undefined unless the id can be that of a plain job. Ids from 0.1.0 have no due time. */
+/** Returns undefined unless the id can be that of a plain job. Jobs that 0.1.0 stored have no due time in it. */
 export function parsePlainId(id: string): { readonly dueMs: number | undefined } | undefined {
   const match = /^\{.*[0-9a-f]{24}\}?(?:-(\d+))?$/s.exec(id)
   return match === null ? undefined : { dueMs: match[1] === undefined ? undefined : Number(match[1]) }

@@ -103,14 +103,14 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
     }
     if (isPlain) return
     gte = nextStart(entry, records.endOfLane(job))
-    // 0.2.0 did not park delayed jobs, so there may be many short lanes.
+    // Delayed jobs that 0.2.0 stored are not parked, so there may be many short lanes.
     pageEntries = stop < 0 && jobs[0]!.priority !== job.priority ? 2 * pageEntries : firstPageEntries
   }
 }
 
 /**
  * Moves a page of due jobs out of a lane of parked jobs, starting at `first`. Resolves to those that stay: a worker of
- * 0.2.0 has started them there, or they have a fault that their claim will report.
+ * 0.2.0 had started them there, or they have a fault that their claim will report.
  */
 async function promote(request: SearchRequest, first: JobKey, result: SearchResult): Promise<KeyValue[]> {
   const { records, partition, wallClockMs, signal } = request

@@ -1,20 +1,15 @@
-/** Tests queues on real stores: with a group that has no majority, beside the released code, and with node-cron. */
+/** Tests queues on real stores: with a group that has no majority, with jobs of earlier releases, and with node-cron. */
 
 import { join } from 'node:path'
-import { context, propagation, trace } from '@opentelemetry/api'
-import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
 import { expect } from 'chai'
 import { createTask, type TaskContext } from 'node-cron'
 import { openLocal, openNode } from '../../src/index.js'
-import { enableTracing } from '../../src/opentelemetry/index.js'
 import { cronCoordinator } from '../../src/plugins/cron.js'
 import { Queue } from '../../src/queue/index.js'
 import { QueueCounter } from '../../src/status/queues.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
-import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { releaseCommits, releasedBuild } from '../support/released-build.js'
 import { all } from './support/simulation.js'
 
 describe('a queue in a cluster', () => {
@@ -97,100 +92,21 @@ describe('a queue in a cluster', () => {
     }))
 })
 
-describe('a queue that the released code shares', () => {
-  for (const release of [releaseCommits['0.1.0'], releaseCommits['0.2.0']] as const)
-    it(`has a job with a trace context done by a worker of ${release}`, async function () {
-      const released = await releasedBuild(this, release)
-      await withTempDirectory(async (location) => {
-        await using store = await openLocal({ location })
-        new NodeTracerProvider().register()
-        const disable = enableTracing()
-        await new Queue(store.kv, 'work').add('traced').finally(disable)
-        for (const api of [context, propagation, trace]) api.disable()
-        expect(JSON.stringify(await store.kv.view('queues/').page())).to.include('traceparent')
-        const runs: unknown[] = []
-        await using _worker = new released.Queue(store.kv, 'work').work(({ data }) => void runs.push(data))
-        await until(async () => (await store.kv.count({ prefix: 'queues/' })) === 0)
-        expect(runs).to.deep.equal(['traced'])
-      })
-    })
-
-  it('has its jobs done by either, and the released workers run no cancelled or tracked job', async function () {
-    const released = await releasedBuild(this, releaseCommits['0.1.0'])
-    await withTempDirectory(async (location) => {
+describe('a job that 0.1.0 stored', () => {
+  it('is found, cancelled and run, although its id has no due time', () =>
+    withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
-      const options = { retryAfterMs: 3_000_000 }
-      const old = new released.Queue<string>(store.kv, 'work', options)
-      const queue = new Queue<string>(store.kv, 'work', options)
-      const cancelled = [await old.add('cancelled'), await queue.add('cancelled')]
-      for (const id of cancelled) expect(await queue.cancel(id)).to.equal(true)
-      await queue.add('tracked', { id: 'tracked' })
-      await queue.add('plain')
-      const [rescheduled, running] = [await queue.add('rescheduled'), await old.add('running')]
+      const ids = [`{${'a'.repeat(24)}}`, `{order 7}${'b'.repeat(24)}`, `{${'c'.repeat(24)}}`]
+      for (const id of ids)
+        await store.kv.put(`queues/work/ready/001700000000000/${id}`, JSON.stringify({ data: id, attempts: 0 }))
+      const queue = new Queue<string>(store.kv, 'work')
+      for (const id of ids) expect(await queue.get(id)).to.include({ data: id, state: 'waiting' })
+      expect(await queue.cancel(ids.pop()!)).to.equal(true)
       const runs: string[] = []
-      let fail = () => {}
-      const oldWorker = old.work(
-        async ({ data }) => {
-          runs.push(data)
-          if (data === 'running') await new Promise<void>((resolve) => (fail = resolve))
-          if (data !== 'plain') throw new Error('no')
-        },
-        { concurrency: 4 },
-      )
-      await until(async () => runs.length === 3 && (await queue.get(rescheduled))?.state === 'delayed')
-      expect([await queue.cancel(rescheduled), await queue.cancel(running)]).to.deep.equal([true, true])
-      fail()
-      await oldWorker.close()
-      expect(runs.splice(0)).to.have.members(['plain', 'rescheduled', 'running'])
-      expect(await old.count()).to.equal(0)
-
-      await old.add('old', { near: '{x}' })
       await using _worker = queue.work(({ data }) => runs.push(data))
       await until(async () => (await queue.count()) === 0)
-      expect(runs).to.have.members(['tracked', 'old'])
-    })
-  })
-})
-
-describe('a queue that a client of 0.2.0 shares', () => {
-  it('has each job done once by either, except that jobs with retry options wait for a new worker', async function () {
-    const released = await releasedBuild(this, releaseCommits['0.2.0'])
-    await withTempDirectory(async (location) => {
-      const transport = tcp({ listen: '127.0.0.1:0' })
-      await using node = await openNode({ id: 'a', location, transport, bootstrap: true })
-      await using client = await released.openNode({
-        role: 'client',
-        transport: released.tcp(),
-        seeds: [transport.address],
-      })
-      const [old, queue] = [new released.Queue<string>(client.kv, 'work'), new Queue<string>(node.kv, 'work')]
-      const addMany = (to: typeof queue, name: string, options: (at: number) => object) =>
-        Promise.all(Array.from({ length: 60 }, (_, at) => to.add(`${name} ${at}`, options(at))))
-      const mixed = (at: number) => ({ priority: at % 3, delayMs: 20 * (at % 2) })
-      const runs: string[] = []
-      const run = ({ data }: { data: string }) => runs.push(data) && data
-
-      await addMany(queue, 'own', (at) => ({ maxAttempts: 1, id: `own ${at}` }))
-      const parked = await addMany(queue, 'parked', () => ({ priority: 1, delayMs: 1e9 }))
-      await addMany(queue, 'new', mixed)
-      expect(await queue.reschedule(await old.add('moved', { delayMs: 1e9 }), { delayMs: 0 })).to.equal(true)
-      const first = old.work(run, { concurrency: 8 })
-      await until(() => runs.length >= 61)
-      await first.close()
-      expect(runs.filter((data) => !/^(new|moved)/.test(data))).to.deep.equal([])
-      await old.add('duplicate', { id: 'own 1' })
-      expect(await Promise.all(['own 0', ...parked].map((id) => old.cancel(id)))).not.to.include(false)
-
-      await addMany(old, 'stored', mixed)
-      await using _worker = queue.work(run, { concurrency: 8 })
-      expect(await old.result('own 1')).to.equal('own 1')
-      await until(async () => (await queue.count()) === 0)
-      await using _oldWorker = old.work(run, { concurrency: 8 })
-      await Promise.all([addMany(old, 'one', mixed), addMany(queue, 'other', mixed)])
-      await until(async () => (await queue.count()) === 0)
-      expect([runs.length, new Set(runs).size]).to.deep.equal([300, 300])
-    })
-  })
+      expect(runs).to.have.members(ids)
+    }))
 })
 
 describe('the metrics of 1,000 queues', () => {

@@ -5,8 +5,7 @@
  * Invariants:
  * 1. A value that value-check.ts accepts is decoded unchanged, with the exceptions that are listed there.
  * 2. Whatever the library encodes without loss has the same bytes here.
- * 3. The types that MessagePack lacks are always written as `ext 32`. 0.1.0 refuses that format, whereas it
- *    would pass a shorter extension to `reduce` as an object.
+ * 3. The types that MessagePack lacks are always written as `ext 32`, however short they are.
  */
 
 import { Buffer } from 'node:buffer'

@@ -5,7 +5,6 @@ import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
-import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { findLongIntegers, losesDigits, parseExactly } from '../../mapreduce/formats/json-numbers.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 import type { CliOptions } from '../options.js'
@@ -88,10 +87,7 @@ export async function findRunJob(
     return { job: { name }, url: builtInJobs[name]!, params: await aggregateParamsOf(cliOptions), inputs: rest }
   }
   const isKnownHere = name !== 'aggregate' && (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name)))
-  // Nodes of the previous release read JSON only with the JSON variant of a job.
-  const isJson =
-    prefix !== undefined || (isOnCluster && !cliOptions['input-format'] && rest.slice(1).every(hasJsonExtension))
-  if (isKnownHere || !isOnCluster) return findJob(name, rest, params, isJson)
+  if (isKnownHere || !isOnCluster) return findJob(name, rest, params, prefix !== undefined)
   return { job: { name }, params: parseParams(params), inputs: rest }
 }
 

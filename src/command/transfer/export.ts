@@ -1,6 +1,6 @@
 /**
  * `quorate export` writes the application's keys as JSON Lines. It reads a prefix from a snapshot. For the whole
- * store, during an upgrade, or after the loss of the snapshot, it converts a backup as that arrives.
+ * store, or after the loss of the snapshot, it converts a backup as that arrives.
  *
  * Invariants:
  * 1. A file is complete or absent (backup.ts). A stream that was cut short ends inside a line, so no reader accepts it.
@@ -25,7 +25,6 @@ import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { Store } from '../../kv/store.js'
 import { chunksOf } from '../../kv/views/chunks.js'
 import { isAttemptKey } from '../../queue/records.js'
-import type { KvClient } from '../../shard/client/kv-client.js'
 import { backUp, isStandardOutput, writeOutput } from '../backup.js'
 import { checkStoreOptions, storeOptions, withKv } from '../client.js'
 import type { Command } from '../command.js'
@@ -70,12 +69,10 @@ async function exportTo(file: string, prefix: Buffer, cliOptions: CliOptions, pr
   const { isStandard } = await writeOutput(file, 'export', async (writable, signal) => {
     const write = (blocks: Blocks) => pipeline(textOf(blocks, selection, writable), writable, { signal })
     const fromSnapshot = async (kv: Store) => {
-      if (!(kv as KvClient).hasSnapshots) return false
       const whole = signalOf({ ...timeout, signal }, systemRuntime, 'The export did not finish')
       await write(snapshotBlocks(kv, prefix, selection, { signal: whole.signal })).finally(whole.release)
-      return true
     }
-    if (prefersSnapshot && (await unlessAborted(withKv(cliOptions, fromSnapshot), signal))) return
+    if (prefersSnapshot) return unlessAborted(withKv(cliOptions, fromSnapshot), signal)
     const backup = new PassThrough()
     const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
       (error) => void backup.destroy(error),

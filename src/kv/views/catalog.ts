@@ -4,8 +4,8 @@
  *
  * Invariants:
  * 1. A catalog never uses an id twice, and only the last record with a name can be live.
- * 2. An index that a writer has ignored is not live, so no release completes its build or looks anything up in it.
- * 3. Only records gain fields: older releases keep unknown fields of a record, but not those of the catalog.
+ * 2. An index that a writer has ignored is not live, so no process completes its build or looks anything up in it.
+ * 3. Only records gain fields: a process keeps unknown fields of a record, but not those of the catalog.
  */
 
 import { asBuffer } from '../../base/bytes.js'

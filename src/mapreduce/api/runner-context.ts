@@ -21,8 +21,8 @@ export type JobMessenger = Pick<MessengerFace, 'address' | 'request' | 'handle'>
 export interface Placement {
   /** The number of shards. */
   readonly shards: number
-  /** Resolves to the protocol version that all nodes support. It may wait briefly for `wanted`. Default: the latest. */
-  protocolVersion?(signal: AbortSignal, wanted?: number): Promise<number>
+  /** Resolves once the node has joined its cluster, before which the placement may be a guess. Default: at once. */
+  ready?(signal: AbortSignal): Promise<void>
   /** Whether at least one node lacks a replica of at least one shard. */
   isScattered(): boolean
   /** Returns the ids of the nodes that currently have a replica of the shard. */

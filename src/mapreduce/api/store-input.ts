@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. The sources of an input are disjoint and in key order, so a key has one source and the input has one order.
- * 2. A prefix alone keeps the form that nodes of every release understand.
+ * 2. A prefix alone has a form of its own, `kv`, which is also how the records of jobs store it.
  */
 
 import { toBytes } from '../../base/bytes.js'

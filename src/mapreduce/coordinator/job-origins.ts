@@ -2,10 +2,8 @@
  * JobOrigins keeps a built-in job and an application's job of the same name from being mixed in one run. An application
  * may register its own `word-count` on its nodes, while other nodes have only the built-in one.
  *
- * Invariants:
- * 1. The application's job runs if any node that responds has it. The choice is made once, and is in the job's record
- *    before any finished task is.
- * 2. A node of 0.1.0 cannot say which of the two it has, so it is used only if no other node can be.
+ * Invariant: the application's job runs if any node that responds has it. The choice is made once, and is in the job's
+ * record before any finished task is.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { builtInJobs } from '../api/built-in-jobs.js'
@@ -37,13 +35,13 @@ export class JobOrigins {
     if (this.#names.length === 0) return true
     this.#survey ??= this.#replaced === undefined ? this.#requestFromAll() : Promise.resolve([])
     const [own, others] = await Promise.all([this.#request(address), this.#survey])
-    const known = own === undefined ? others : [own, ...others]
     if (this.#replaced === undefined) {
+      const known = [own, ...others]
       if (!known.some(({ runsTasks }) => runsTasks)) return true
       this.#replaced = this.#names.filter((name) => known.some(({ replaced }) => replaced.includes(name)))
       this.#options.record?.note({ replacedJobs: this.#replaced })
     }
-    return isDeepStrictEqual(own?.replaced, this.#replaced)
+    return isDeepStrictEqual(own.replaced, this.#replaced)
   }
 
   async #requestFromAll(): Promise<Origins[]> {
@@ -53,17 +51,11 @@ export class JobOrigins {
     return replies.filter((reply) => reply !== undefined)
   }
 
-  /** Resolves to undefined for a node of 0.1.0. */
-  async #request(address: string): Promise<Origins | undefined> {
+  async #request(address: string): Promise<Origins> {
     const { messenger, timing } = this.#options
     const payload = originsRequest.encode({ jobs: this.#names })
-    try {
-      // The timeout is short because an unreachable node delays the start of the job by this much.
-      const options = { timeoutMs: timing.nodeTimeoutMs / 2 }
-      return originsReply.decode(await messenger.request(address, Method.origins, payload, options))
-    } catch (error) {
-      if ((error as { code?: unknown }).code === 'UNKNOWN_METHOD') return undefined
-      throw error
-    }
+    // The timeout is short because an unreachable node delays the start of the job by this much.
+    const options = { timeoutMs: timing.nodeTimeoutMs / 2 }
+    return originsReply.decode(await messenger.request(address, Method.origins, payload, options))
   }
 }

@@ -172,12 +172,10 @@ export class WorkerNodes {
     const jobs = stagesOf(this.#options.job).map(({ job }) => job)
     // The response may have to wait for a task process to load the job.
     const requestOptions = { timeoutMs: timing.nodeTimeoutMs * 2 }
-    const send = async (job: string, isDetailed?: true) =>
-      describeReply.decode(
-        await messenger.request(address, Method.describe, describeRequest.encode({ job, isDetailed }), requestOptions),
-      )
-    const request = (job: string) =>
-      send(job, true).catch((error) => (error.code === 'MALFORMED' ? send(job) : Promise.reject(error)))
+    const request = async (job: string) => {
+      const payload = describeRequest.encode({ job, isDetailed: true })
+      return describeReply.decode(await messenger.request(address, Method.describe, payload, requestOptions))
+    }
     const first = await request(jobs[0]!)
     let { job } = first
     for (const name of jobs.slice(1)) {

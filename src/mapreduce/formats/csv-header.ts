@@ -162,13 +162,13 @@ export function rivalSeparator(sample: Buffer, rules: RulesAndSeparator, table: 
 export const noHeaderWarning =
   'this row is used as the header, but looks like data: if the file has no header, set `columns`'
 
-export function headerWarning({ rows, header }: Table, knowsComments: boolean): string | undefined {
+export function headerWarning({ rows, header }: Table): string | undefined {
   const row = rows[header]!
-  if (rows.slice(0, header).some((above) => filledCells(above) > 0 && !(knowsComments && isComment(above))))
+  if (rows.slice(0, header).some((above) => filledCells(above) > 0 && !isComment(above)))
     return 'this row is used as the header, and the rows above it are skipped: override with `headerLine`'
   // Years and other integers are common column names, but rarely for the first column.
   if (row.cells.some((cell, at) => isNumeric(cell) && (at === 0 || /[.,]/.test(cell)))) return noHeaderWarning
-  if (knowsComments && isComment(row) && !hasNumbers(rows[header + 1] ?? row))
+  if (isComment(row) && !hasNumbers(rows[header + 1] ?? row))
     return "this row is used as the header, but looks like a comment: if it is one, set `comment: '#'`"
   return undefined
 }

@@ -53,9 +53,9 @@ export interface DetectedCsv {
 
 /**
  * Finds the separator and the header. Returns undefined if the sample has only empty rows, or starts with a row that
- * cannot be parsed. `isVersion1` selects the rules of protocol 1, which knows no comments and no rows that grow wider.
+ * cannot be parsed.
  */
-export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = false): DetectedCsv | undefined {
+export function detectHeader(head: Buffer, options: CsvOptions): DetectedCsv | undefined {
   const { headerLine, columns, comment, quote } = options
   // A first line of the form `sep=;` declares the separator to Excel.
   const declared = /^"?sep=(.)"?(?:\r\n|\r|\n)/i.exec(head.toString('latin1', 0, 16))
@@ -71,21 +71,21 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
   const sample = (): Buffer => head.subarray(start, start + sampleBytes)
   // A header that the caller points to may look like a comment.
   let table = findTable(sample(), headerLine === undefined ? rules : { ...rules, comment: '' })
-  const rival = isVersion1 || options.separator !== undefined ? undefined : rivalSeparator(sample(), rules, table)
+  const rival = options.separator !== undefined ? undefined : rivalSeparator(sample(), rules, table)
   const doubts = rival ? [`the rows also fit the separator ${JSON.stringify(rival)}: set \`separator\``] : []
   if (columns !== undefined && headerLine === undefined) {
     const layout = { ...rules, separator: table.separator, header: columns }
     return { layout, headerStart: start, headerEnd: start, warnings: columns.length > 1 ? doubts : [] }
   }
   if (headerLine !== undefined) table = { ...table, header: table.rows.findIndex((row) => filledCells(row) > 0) }
-  else if (!isVersion1) {
+  else {
     const skipped = comment === undefined ? endOfComments(sample(), rules, table) : 0
     start += skipped
     table = withNarrowHeader(skipped === 0 ? table : findTable(sample(), rules))
   }
   const row = table.rows[table.header]
   if (row === undefined) return undefined
-  const warning = headerLine === undefined ? headerWarning(table, !isVersion1) : undefined
+  const warning = headerLine === undefined ? headerWarning(table) : undefined
   if (headerLine === undefined && warning === undefined && resemblesRows(table))
     doubts.push(`${noHeaderWarning}; otherwise confirm with \`headerLine\``)
   const headerStart = start + row.start

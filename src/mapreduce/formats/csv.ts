@@ -6,26 +6,19 @@
  * 2. A row is a record, a warning or an error, unless it is a declared comment, or empty and narrower than the header.
  */
 
-import { Buffer, isUtf8 } from 'node:buffer'
+import { Buffer } from 'node:buffer'
+import { RefusedError } from '../../base/errors.js'
 import type { MapCells } from '../api/task-mapper.js'
 import { CellMatcher } from './csv-cells.js'
-import {
-  type CsvLayout,
-  describeLayout,
-  detectCsv,
-  detectHeader,
-  headBytes,
-  rowNamesAdvice,
-  tailBytes,
-} from './csv-layout.js'
+import { type CsvLayout, describeLayout, detectCsv, headBytes, rowNamesAdvice, tailBytes } from './csv-layout.js'
 import { maxCells, type RowParser } from './csv-parser.js'
 import { type RowKind, RowReader } from './csv-rows.js'
 import { type Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { heapExcess, safeBytes } from './record-size.js'
 import { CsvRecord, type MapRecord } from './records.js'
 
-/** In protocol 1, a piece starts with a line of this mark, the separator and any warning, followed by the header. */
-export const version1Mark = '\x1esep='
+/** A piece of protocol version 1 starts with this mark. 0.4.0 still sends those for a job that was planned with them. */
+const refusedMark = '\x1esep='
 /** An empty spreadsheet is saved as nothing but these characters. */
 const blanks = Buffer.from(' \t\r\n,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
@@ -81,7 +74,7 @@ function namesOf(cells: readonly string[]): string[] {
   return [...names]
 }
 
-/** Without a layout, the entry is a whole file or a piece of protocol 1. */
+/** Without a layout, the entry is a whole file. */
 export async function readCsv(
   entry: Entry,
   known: CsvPieceLayout | undefined,
@@ -89,7 +82,7 @@ export async function readCsv(
   mapCells?: MapCells,
 ): Promise<void> {
   if (known === undefined && entry.text.every((byte) => blanks.includes(byte))) return
-  const layout = known ?? readVersion1Preamble(entry) ?? detectLayout(entry.text)
+  const layout = known ?? detectLayout(entry.text)
   const problem = entry.findInvalidText()
   if (problem !== undefined) throw invalidRecord(problem)
   entry.guesses = describeLayout(layout)
@@ -139,23 +132,12 @@ function reportKind(entry: Entry, { comment }: CsvLayout, kind: RowKind, { fault
 }
 
 function detectLayout(text: Buffer): CsvPieceLayout {
+  if (text.toString('latin1', 0, refusedMark.length) === refusedMark)
+    throw new RefusedError('WRONG_PROTOCOL', 'The input was divided by the rules of 0.1.0: run the job again')
   const found = detectCsv(text.subarray(0, headBytes), text.subarray(-tailBytes), {})
   if (found === undefined) throw invalidRecord('no row looks like a header: set `headerLine`, `columns` or `quote`')
   const { layout, headerStart, headerEnd, warnings, doubts } = found
   return { ...layout, headerStart, rowsStart: headerEnd, warnings, doubts }
-}
-
-/** Removes the preamble of protocol 1 from an entry, and returns the layout that it describes. */
-function readVersion1Preamble(entry: Entry): CsvPieceLayout | undefined {
-  const { text } = entry
-  if (text.toString('latin1', 0, version1Mark.length) !== version1Mark) return undefined
-  const line = text.toString('latin1', version1Mark.length, text.indexOf(10))
-  const { layout, headerStart, headerEnd } = detectHeader(text, { separator: line[0], headerLine: 2 })!
-  if (!isUtf8(text.subarray(0, headerEnd))) throw invalidRecord(entry.findInvalidText()!)
-  // A piece with a warning holds only the header, so that the warning has the header's position.
-  const warnings = line.length > 1 ? [line.slice(1)] : []
-  entry.text = text.subarray(warnings.length > 0 ? headerStart : headerEnd)
-  return { ...layout, headerLine: undefined, warnings, rowsStart: warnings.length > 0 ? headerEnd - headerStart : 0 }
 }
 
 /** Undoes what can differ in a repeated header: a byte order mark hides quotes, and an import keeps line breaks. */

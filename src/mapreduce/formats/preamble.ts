@@ -2,8 +2,6 @@
  * The preamble tells a task how to read a piece of a file without the rest of the file:
  *
  *     preamble := mark, layout as JSON, \n, attachment
- *
- * Invariant: nodes of protocol 1 cannot read it, so plans have no preambles until all nodes are upgraded.
  */
 import { Buffer } from 'node:buffer'
 import type { CsvPieceLayout } from './csv.js'

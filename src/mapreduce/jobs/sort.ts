@@ -11,8 +11,8 @@ export default defineJob<string | RawText, number>({
   map(record, { emit }) {
     emit(exactTextOf(record), 1)
   },
-  // There is no `combine`, because most lines are unique and a lookup would be wasted. 0.1.0 has one, so its map tasks
-  // deliver counts above 1.
+  // There is no `combine`, because most lines are unique and a lookup would be wasted. Map outputs that 0.1.0 stored
+  // have counts above 1.
   reduce(line, counts, { emit }) {
     for (const count of counts) for (let remaining = count; remaining > 0; remaining--) emit(line, 1)
   },

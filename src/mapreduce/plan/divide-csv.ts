@@ -9,16 +9,7 @@
 import { Buffer } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { CsvOptions } from '../api/input.js'
-import { version1Mark } from '../formats/csv.js'
-import {
-  type CsvLayout,
-  type DetectedCsv,
-  detectCsv,
-  detectHeader,
-  headBytes,
-  tailBytes,
-} from '../formats/csv-layout.js'
-import { RowParser } from '../formats/csv-parser.js'
+import { type CsvLayout, detectCsv, headBytes, tailBytes } from '../formats/csv-layout.js'
 import { RowReader } from '../formats/csv-rows.js'
 import { maxRecordBytes } from '../formats/long-line.js'
 import { encodePreamble, type FilePiece } from '../formats/preamble.js'
@@ -30,27 +21,24 @@ const textBytes = 100_000
 
 export async function* divideCsv(
   file: OpenFile,
-  { splitBytes, isVersion1 }: PlanOptions,
+  { splitBytes }: PlanOptions,
   options: CsvOptions = {},
 ): AsyncGenerator<FilePiece> {
   const { textStart, size } = file
   const head = await file.read(textStart, headBytes)
-  const found = isVersion1
-    ? detectHeader(head, options, true)
-    : detectCsv(head, await file.read(Math.max(textStart, size - tailBytes), tailBytes), options)
+  const found = detectCsv(head, await file.read(Math.max(textStart, size - tailBytes), tailBytes), options)
   if (found === undefined && options.headerLine !== undefined && head.length > 0)
     throw new InvalidArgumentError(
       `${file.path} has no header in line ${options.headerLine}: check \`headerLine\``,
       'INVALID_RECORD',
     )
   if (found === undefined) return yield { start: 0, length: size }
-  if (isVersion1) return yield* divideAsVersion1(file, head, found, splitBytes, options)
   const { layout, headerStart, headerEnd, warnings, doubts } = found
   const later = encodePreamble({ format: 'csv', ...layout })
   // The first piece includes the header, so that the task can check its encoding and report warnings at its position.
   let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, warnings, doubts })
   let start = textStart
-  for await (const end of pieceEnds(file, textStart + headerEnd, splitBytes, layout, false)) {
+  for await (const end of pieceEnds(file, textStart + headerEnd, splitBytes, layout)) {
     yield { start, length: end - start, header }
     start = end
     header = later
@@ -58,38 +46,7 @@ export async function* divideCsv(
   if (start < size) yield { start, length: size - start, header }
 }
 
-async function* divideAsVersion1(
-  file: OpenFile,
-  head: Buffer,
-  { layout, headerStart, headerEnd, warnings: [warning] }: DetectedCsv,
-  splitBytes: number,
-  { columns }: CsvOptions,
-): AsyncGenerator<FilePiece> {
-  const { separator } = layout
-  const named = columns?.map((name) => `"${name.replaceAll('"', '""')}"`).join(separator)
-  const names = named === undefined ? head.subarray(headerStart, headerEnd) : Buffer.from(`${named}\n`)
-  const header = Buffer.concat([Buffer.from(`${version1Mark}${separator}\n`), names])
-  if (warning !== undefined)
-    yield {
-      start: file.textStart + headerStart,
-      length: names.length,
-      header: Buffer.from(`${version1Mark}${separator}${warning}\n`),
-    }
-  let start = file.textStart + headerEnd
-  for await (const end of pieceEnds(file, start, splitBytes, layout, true)) {
-    yield { start, length: end - start, header }
-    start = end
-  }
-  if (start < file.size) yield { start, length: file.size - start, header }
-}
-
-async function* pieceEnds(
-  file: OpenFile,
-  from: number,
-  splitBytes: number,
-  layout: CsvLayout,
-  isVersion1: boolean,
-): AsyncGenerator<number> {
+async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layout: CsvLayout): AsyncGenerator<number> {
   /** The earliest offset in the file at which the current piece may have its last line ending. */
   let earliest = from + splitBytes - 1
   let window: Buffer | undefined
@@ -97,7 +54,7 @@ async function* pieceEnds(
     window = await file.read(offset, length, window)
     const isLast = offset + window.length === file.size
     const nextIrregular = irregularityFinder(window, layout)
-    const endOfRow = rowEndFinder(window, layout, isVersion1)
+    const reader = new RowReader(window, layout, layout.header.length)
     let at = 0
     for (let irregular = -1; at < window.length; ) {
       if (irregular < at) irregular = nextIrregular(at)
@@ -106,9 +63,9 @@ async function* pieceEnds(
       else {
         if (irregular > at) at = Math.max(at, window.lastIndexOf(10, irregular - 1) + 1)
         if (irregular === window.length) break
-        const { end, examined = end } = endOfRow(at)
-        if (examined === window.length && !isLast) break
-        at = end
+        reader.read(at)
+        if (reader.examined === window.length && !isLast) break
+        at = reader.end
       }
       if (offset + at <= earliest || window[at - 1] !== 10) continue
       yield offset + at
@@ -155,21 +112,5 @@ function irregularityFinder(window: Buffer, { separator, quote, escape: style }:
     regular.lastIndex = start - textStart
     regular.test(text)
     return textStart + regular.lastIndex
-  }
-}
-
-function rowEndFinder(
-  window: Buffer,
-  layout: CsvLayout,
-  isVersion1: boolean,
-): (start: number) => { readonly end: number; readonly examined?: number } {
-  if (isVersion1) {
-    const parser = new RowParser(window, layout)
-    return (start) => parser.parse(start)
-  }
-  const reader = new RowReader(window, layout, layout.header.length)
-  return (start) => {
-    reader.read(start)
-    return reader
   }
 }

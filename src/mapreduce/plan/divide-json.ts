@@ -10,15 +10,13 @@ import type { OpenFile } from './open-file.js'
 import type { PlanOptions } from './splits.js'
 
 const windowBytes = 512 * 1024
-const version1HeadBytes = 64 * 1024
 
 /** `isLines` makes each value a record, even if the file is one array. */
 export async function* divideJson(
   file: OpenFile,
-  { splitBytes, isVersion1 }: PlanOptions,
+  { splitBytes }: PlanOptions,
   isLines: boolean,
 ): AsyncGenerator<FilePiece> {
-  if (isVersion1) return yield* divideAsVersion1(file, splitBytes)
   const items = isLines ? undefined : await divideArray(file, splitBytes)
   if (items !== undefined) return yield* items
   const header = encodePreamble({ format: 'json', shape: 'values' })
@@ -82,26 +80,4 @@ async function afterNextValue(file: OpenFile, from: number): Promise<number> {
     offset += window.length
   }
   return file.size
-}
-
-/** Protocol 1 divides JSON Lines at any line ending, and does not divide a file that is one value. */
-async function* divideAsVersion1(file: OpenFile, splitBytes: number): AsyncGenerator<FilePiece> {
-  const [first = '', second = ''] = (await file.read(0, version1HeadBytes)).toString().trimStart().split('\n', 2)
-  if (first.trimEnd() === '{' || (first.startsWith('[') && !(isJson(first) && second !== '')))
-    return yield { start: 0, length: file.size }
-  for (let start = 0, end = 0; start < file.size; start = end) {
-    end = await file.afterLineEnd(start + splitBytes - 1)
-    // A first piece with only one line could be mistaken for a file that is a single array.
-    if (start === 0) end = await file.afterLineEnd(end)
-    yield { start, length: end - start }
-  }
-}
-
-function isJson(text: string): boolean {
-  try {
-    JSON.parse(text)
-    return true
-  } catch {
-    return false
-  }
 }

@@ -8,14 +8,11 @@
  *    different inputs. A file that has only grown is read up to its planned size.
  * 4. An input that cannot be read twice, or cannot be divided as it is stored, is first copied to a temporary file.
  * 5. However many files there are, the event loop is never blocked for long.
- * 6. Protocol 1 divides CSV and JSON by other rules. The digest of a plan shows which rules it follows, so a job that is
- *    taken over or resumed keeps its plan.
  */
 
 import { createHash } from 'node:crypto'
 import { stat } from 'node:fs/promises'
-import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { jobProtocolVersion } from '../../base/protocol.js'
+import { InvalidArgumentError } from '../../base/errors.js'
 import { forOwnJobs, type JobStorageOptions } from '../../base/urls.js'
 import type { CsvOptions, InputFormat } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
@@ -43,8 +40,6 @@ export interface ReadingOptions {
 export interface FileOptions extends ReadingOptions {
   /** The directory for temporary files. */
   readonly directory: string
-  /** The digest in the plan of an earlier coordinator. */
-  readonly earlierDigest?: Uint8Array | undefined
   /** The most recently modified files in the plan of an earlier coordinator. */
   readonly latest?: readonly LatestFile[] | undefined
   readonly stream?: FileSource['stream']
@@ -56,7 +51,6 @@ export interface FileOptions extends ReadingOptions {
 /** The files are spread over this many splits, within the lower and upper limits on files per split. */
 const targetSplits = 16
 const minSplitFiles = 16
-const version1Options = ['separator', 'headerLine', 'columns']
 
 /** Plans the splits of the files at `paths`. It rejects files inside `outputDirectory`. */
 export async function planFiles(
@@ -77,21 +71,26 @@ export async function planFiles(
     if (file !== undefined && file.size > size) files[index] = { ...file, size, modifiedMs }
   }
   const fingerprint = await fingerprintOf(files)
-  const { earlierDigest } = fileOptions
-  const isVersion1 = earlierDigest === undefined ? options.isVersion1 : fingerprint.digest.equals(earlierDigest)
-  // Lines and whole files are divided alike in both versions. Any other plan of version 2 is marked by a second hash.
-  const hasRulesOfVersion1 = isVersion1 || options.records === 'lines' || options.records === 'whole'
-  const digest = hasRulesOfVersion1 ? fingerprint.digest : createHash('sha256').update(fingerprint.digest).digest()
+  const isText = options.records === 'lines' || options.records === 'whole'
+  const digest = isText ? fingerprint.digest : digestOfRecords(fingerprint.digest)
   const groups = new PieceGroups<Piece>(files.length, options)
   const slice = new TimeSlice()
   for (const found of files) {
     const file = (await mustSpool(found, options, fileOptions)) ? await spooled(found, options, fileOptions) : found
-    for await (const piece of divideFile(file, { ...options, isVersion1 }, fileOptions)) groups.add({ file, ...piece })
+    for await (const piece of divideFile(file, options, fileOptions)) groups.add({ file, ...piece })
     if (slice.isExpired) await slice.next()
     options.signal.throwIfAborted()
   }
   const splits = groups.all.map((pieces) => new FilesSplit(pieces))
   return { splits, source: { ...fingerprint, digest }, divide: async () => [], close: async () => {} }
+}
+
+/**
+ * The digest of a plan of CSV, JSON or Parquet. The second hash tells it from a stored plan of protocol version 1, which
+ * divided the same files at other positions.
+ */
+export function digestOfRecords(fingerprint: Uint8Array): Buffer {
+  return createHash('sha256').update(fingerprint).digest()
 }
 
 /** Groups consecutive pieces. Each group is one split. */
@@ -180,10 +179,9 @@ async function* divideRecords(
   fileOptions: ReadingOptions,
   warning: string | undefined,
 ): AsyncGenerator<FilePiece> {
-  const { splitBytes, records, isVersion1 } = options
+  const { splitBytes, records } = options
   if (records === 'lines') return yield* divideLines(file, splitBytes)
   const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
-  if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
   if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
   if (format === 'parquet')
     return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes, warning)
@@ -197,11 +195,8 @@ async function* divideLines(file: OpenFile, splitBytes: number): AsyncGenerator<
   }
 }
 
-/** Rejects the options that do not apply to the job, or that a node of the cluster would not understand. */
-export function checkReadingOptions(
-  { records, isVersion1 }: PlanOptions,
-  { csv = {}, inputFormat }: ReadingOptions,
-): void {
+/** Rejects the options that do not apply to the job. */
+export function checkReadingOptions({ records }: PlanOptions, { csv = {}, inputFormat }: ReadingOptions): void {
   const names = Object.keys(csv).filter((name) => csv[name as keyof CsvOptions] !== undefined)
   if (names.length > 0 && records !== 'csv')
     throw new InvalidArgumentError(`\`${names[0]}\` applies only to jobs whose input is 'csv' or 'auto'`)
@@ -209,13 +204,4 @@ export function checkReadingOptions(
     throw new InvalidArgumentError(
       "`inputFormat` applies only to jobs whose input is 'csv', 'json', 'parquet' or 'auto'",
     )
-  const added = inputFormat === undefined ? names.find((name) => !version1Options.includes(name)) : 'inputFormat'
-  if (isVersion1 && added !== undefined) requireUpgrade(`\`${added}\``)
-}
-
-export function requireUpgrade(subject: string): never {
-  throw new RefusedError(
-    'WRONG_PROTOCOL',
-    `${subject} needs protocol version ${jobProtocolVersion}: start all nodes of the cluster with this release, and run the job again`,
-  )
 }

@@ -2,16 +2,16 @@
  * Plans the splits of a job, for any kind of input.
  *
  * Invariants:
- * 1. A coordinator that takes over a job arrives at the same splits as its predecessor, or fails.
+ * 1. A coordinator that takes over a job arrives at the same splits as its predecessor, or throws.
  * 2. The splits of the later jobs in a chain follow those of the input.
  */
 
-import { InvalidArgumentError } from '../../base/errors.js'
-import { jobProtocolVersion } from '../../base/protocol.js'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { sourcesOf } from '../api/store-input.js'
-import { type FileOptions, planFiles, requireUpgrade } from './plan-files.js'
+import { jobChangedCode } from '../task/job-version.js'
+import { digestOfRecords, type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
@@ -25,25 +25,11 @@ interface PlanContext extends RunnerContext {
 }
 
 export async function planInput(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const isVersion1 = earlier === undefined && (await needsVersion1(context, options))
-  const plan = await planSource(
-    context,
-    { ...options, isVersion1, skipBadRecords: context.job.skipBadRecords },
-    earlier,
-  )
+  const plan = await planSource(context, { ...options, skipBadRecords: context.job.skipBadRecords }, earlier)
   const parts = context.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
   return { ...plan, splits: [...plan.splits, ...parts] }
-}
-
-/** Whether the job's tasks may run on nodes of protocol 1. Throws if its output would be impossible there. */
-async function needsVersion1({ job, placement }: PlanContext, { records, signal }: PlanOptions): Promise<boolean> {
-  const writesCsv = job.output.kind === 'folder' && job.output.format === 'csv'
-  const hasPreambles = job.input.kind === 'files' && (records === 'csv' || records === 'json-file')
-  if (job.engine === 'inline' || !(writesCsv || hasPreambles)) return false
-  if (((await placement?.protocolVersion?.(signal)) ?? jobProtocolVersion) >= jobProtocolVersion) return false
-  return writesCsv ? requireUpgrade("`format: 'csv'`") : true
 }
 
 async function planSource(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
@@ -55,7 +41,6 @@ async function planSource(context: PlanContext, options: PlanOptions, earlier?: 
       const fileOptions: FileOptions = {
         ...input,
         latest: earlier?.latest,
-        earlierDigest: earlier?.digest,
         directory,
         jobStorage,
         cwd: job.cwd,
@@ -91,6 +76,9 @@ async function requireSameFiles(plan: InputPlan, earlier: EarlierPlan | undefine
   if (digest === undefined || (plan.source !== undefined && Buffer.compare(digest, plan.source.digest) === 0))
     return plan
   await plan.close()
+  // The files are the same, but the finished tasks have read other pieces of them. This error starts the job over.
+  if (plan.source !== undefined && digestOfRecords(digest).equals(plan.source.digest))
+    throw new UnavailableError('An earlier release had divided its input by other rules', jobChangedCode)
   throw new InvalidArgumentError(
     'The input files have changed, or are different on the node that took over the job',
     'INPUT_CHANGED',

@@ -117,8 +117,6 @@ export interface PlanOptions {
   readonly records: RecordKind
   /** Whether keys in the store are divided by shard first. */
   readonly byShards?: boolean
-  /** Whether files are divided so that nodes of protocol 1 can read the pieces. */
-  readonly isVersion1?: boolean | undefined
   /** If it is above 0, a line that no split can hold is left to a task to skip, instead of failing the plan. */
   readonly skipBadRecords?: number | undefined
   readonly signal: AbortSignal

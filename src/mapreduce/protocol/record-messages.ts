@@ -8,7 +8,7 @@
  * | `mapreduce.copy` | coordinator | makes the node fetch and store an output from the coordinator's node |
  * | `mapreduce.start` | client | makes the node coordinate a job |
  * | `mapreduce.follow` | any node | long poll that returns when the job has made progress or has ended |
- * | `mapreduce.events` | any node | like `follow`, and also returns the events of tasks; protocol 1 nodes lack it |
+ * | `mapreduce.events` | any node | like `follow`, and also returns the events of tasks |
  * | `mapreduce.cancel` | any node | cancels the job |
  */
 

@@ -5,7 +5,7 @@
  * | method | sender | effect |
  * |---|---|---|
  * | `mapreduce.describe` | coordinator | returns whether the node has a job, and how many tasks it runs at a time |
- * | `mapreduce.origins` | coordinator | returns which built-in jobs the application has replaced; not in protocol 1 |
+ * | `mapreduce.origins` | coordinator | returns which built-in jobs the application has replaced |
  * | `mapreduce.task` | coordinator | starts an attempt of a task |
  * | `mapreduce.beat` | coordinator | heartbeat that keeps the job alive on the node; returns its running attempts |
  * | `mapreduce.report` | worker | reports the outcome of an attempt |
@@ -65,7 +65,7 @@ export const snapshotId = text(4 * 1024 * 1024)
 /** The versions of the jobs of a chain, separated by spaces. */
 export const jobVersion = text(128 * limits.maxStages)
 
-/** `isDetailed` requests the fields from `version` on. A node with protocol 2 refuses it, and is asked without it. */
+/** `isDetailed` is always set, because a node of 0.4.0 otherwise omits the fields from `version` on. */
 export const describeRequest = new Message('describe', fields({ job: jobName, isDetailed: trailing(flag) }))
 export const describeReply = new Message(
   'describe reply',
@@ -188,7 +188,7 @@ export const taskRequest = new Message(
         detached: trailing(flag),
       }),
     ),
-    /** The version of the job, and how often it has started over. Only a node that has reported a version gets it. */
+    /** The version of the job, and how often it has started over. */
     run: trailing(fields({ version: jobVersion, restarts: integer() })),
   }),
   limits.maxRuns * 8,
@@ -254,7 +254,6 @@ export const outcome = variants({
     at: optional(text(2000)),
     /** The map whose output was unavailable and must be produced again. If set, this task is not at fault. */
     lostMap: optional(fields({ map: taskId, attempt, gone: flag })),
-    /** A coordinator with protocol 1 refuses this field, and then gets the report without it. */
     causes: trailing(list(cause, causeLimits.count)),
   }),
 })

@@ -1,7 +1,7 @@
 /**
  * What a job's record keeps about attempts, so that a takeover or a restart does not give the job a fresh start: the
- * failed attempts of its tasks, and how often its coordinator has died. It has a key of its own, because nodes of 0.1.0
- * reject a journal or options with unknown fields.
+ * failed attempts of its tasks, and how often its coordinator has died. It has a key of its own, which the
+ * records of 0.1.0 lack.
  *
  * Invariant: a death counts against the first unfinished task, and the count starts again when that task has finished.
  * A task that kills its node therefore ends the job, while a long job survives any number of unrelated deaths.
@@ -49,9 +49,9 @@ const history = fields({
   /** The ids of the first unfinished map and reduce at the time of the last death. */
   stalledAt: text(100),
 })
-/** These fields are in a further key, because nodes of 0.2.0 would reject them in the first. */
+/** These fields are in a further key, which the records of 0.2.0 and earlier lack. */
 const run = fields({
-  /** The version that all tasks use. It is empty if their nodes report none. */
+  /** The version that all tasks use. It is empty in a record whose tasks ran on nodes of 0.2.0 or earlier. */
   version: trailing(jobVersion),
   /** The reason for each time that the job has started over. */
   restarts: trailing(list(text(maxTextLength), 1000)),

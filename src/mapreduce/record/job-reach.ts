@@ -62,7 +62,7 @@ export async function probeFiles(
 async function seesDirectory({ kv }: RunnerContext, jobId: string, spec: JobSpec): Promise<boolean> {
   const directory = directoryOf(spec)
   if (directory === undefined || (await findsMarker(directory, jobId))) return true
-  // Releases up to 0.3.0 place no marker, and a coordinator may die before it does.
+  // Jobs that releases up to 0.3.0 stored have no marker, and a coordinator may die before it places one.
   return spec.host === hostName && (await kv.get(recordKey(jobId, 'marked'))) === undefined
 }
 

@@ -177,7 +177,7 @@ export class JobRecord {
     this.#history = { ...this.#history, ...change }
   }
 
-  /** The marker has a key of its own, because earlier releases reject further fields in the others. */
+  /** Records, in a key of its own, that the marker beside the output directory exists. */
   noteMarker(): void {
     this.#isMarked = true
     // That key is written whenever the spec is.

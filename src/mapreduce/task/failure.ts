@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. The conversion never throws, whatever was thrown: getters may throw, and causes may form a cycle.
- * 2. The message includes the causes, because events, the command line and nodes of 0.1.0 show only that.
+ * 2. The message includes the causes, because events and the command line show only that.
  */
 import { inspect, isDeepStrictEqual } from 'node:util'
 import { isError, messageOf, QuorateError } from '../../base/errors.js'

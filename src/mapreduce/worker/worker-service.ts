@@ -147,16 +147,15 @@ export class WorkerService {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
 
-  async #describe({ job: name, isDetailed }: Parameters<typeof describeRequest.encode>[0]): Promise<Uint8Array> {
+  async #describe({ job: name }: Parameters<typeof describeRequest.encode>[0]): Promise<Uint8Array> {
     this.#loop.signal.throwIfAborted()
     const { incarnation, workers, jobs } = this.#options
     if (workers === 0 || !Object.hasOwn(jobs, name))
       return describeReply.encode({ incarnation, workers, job: undefined })
     // The files are read each time, because a deployment may replace them while the node runs.
     const version = await versionOf(name, jobs[name]!.href)
-    const { parses, reads, writes, ...job } = await this.#description(name, version)
-    const details = isDetailed && { version, parses, reads, writes }
-    return describeReply.encode({ incarnation, workers, job: { ...job, ...details } })
+    const job = { ...(await this.#description(name, version)), version }
+    return describeReply.encode({ incarnation, workers, job })
   }
 
   #description(name: string, version: string): Promise<JobDescription> {
@@ -248,7 +247,6 @@ export class WorkerService {
     const { messenger, runtime } = this.#options
     let payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome })
     let isRefused = false
-    let hasCauses = outcome.kind === 'failed' && outcome.causes !== undefined
     for (let retries = 0; !signal.aborted; retries++) {
       const delayMs = backoff(retries, reportDelayMs.first, reportDelayMs.last)
       try {
@@ -266,17 +264,6 @@ export class WorkerService {
         }
         return
       } catch (error) {
-        if (isRejectedReport(error) && hasCauses && outcome.kind === 'failed') {
-          // A coordinator of 0.1.0 does not know this field. The message names the causes too.
-          payload = reportRequest.encode({
-            jobId: job.id,
-            session,
-            ...name,
-            outcome: { ...outcome, causes: undefined },
-          })
-          hasCauses = false
-          continue
-        }
         if (isRejectedReport(error)) {
           // Resending the same report cannot help, so a failure is reported instead. If that is refused too, the
           // coordinator notices from the heartbeats that the attempt is missing.

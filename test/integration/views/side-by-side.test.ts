@@ -1,7 +1,6 @@
 /**
- * Two releases of an application on real nodes, each with this library and with 0.2.0, in random orders of builds,
- * failures, rollbacks, clears, imports and writes. The second release adds a unique index, whose state a
- * model predicts.
+ * Two releases of an application on real nodes, in random orders of builds, failures, rollbacks, clears, imports and
+ * writes. The second release adds a unique index, whose state a model predicts.
  */
 import { expect } from 'chai'
 import { z } from 'zod'
@@ -9,7 +8,6 @@ import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { fc } from '../../support/fast-check.js'
 import { ProxiedCluster } from '../../support/proxied-cluster.js'
-import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { collect, keysOf, outcomeOf } from './support.js'
 
 const User = z.looseObject({ email: z.number(), handle: z.number(), plan: z.string().default('free') })
@@ -20,7 +18,6 @@ const write = fc.record({
   key: fc.constantFrom(...'abcd'),
   user: fc.option(fc.record({ email: small, handle: small })),
   release: fc.constantFrom(0, 1),
-  isOld: fc.constantFrom(false, false, true),
 })
 const action = fc.constantFrom(
   ...Array<string>(8).fill('write'),
@@ -45,45 +42,42 @@ class Application {
   onIndex = () => {}
   readonly kv
   readonly plain
-  readonly current
-  readonly old
+  readonly releases
 
-  constructor(kv: Store, oldKv: Store, prefix: string) {
-    const releasesOf = (store: Store) => {
-      const first = store.view<User>(prefix).withUniqueIndex('email', ({ email }) => email)
-      const typed = store === kv ? (first.withSchema(User) as unknown as typeof first) : first
-      const handleOf = ({ handle }: User) => {
-        this.onIndex()
-        return handle
-      }
-      return [first, typed.withUniqueIndex('handle', handleOf)] as const
+  constructor(kv: Store, prefix: string) {
+    const first = kv.view<User>(prefix).withUniqueIndex('email', ({ email }) => email)
+    const handleOf = ({ handle }: User) => {
+      this.onIndex()
+      return handle
     }
     this.kv = kv
     this.plain = kv.view<User>(prefix)
-    this.current = releasesOf(kv)
-    this.old = releasesOf(oldKv)
+    this.releases = [
+      first,
+      (first.withSchema(User) as unknown as typeof first).withUniqueIndex('handle', handleOf),
+    ] as const
   }
 
-  async send({ key, user, release, isOld }: Write) {
-    const view = (isOld ? this.old : this.current)[release]!
+  async send({ key, user, release }: Write) {
+    const view = this.releases[release]!
     const outcome = await outcomeOf(user === null ? view.delete(key) : view.put(key, user))
     if (outcome === 'ok' && user !== null) this.data.set(key, user)
     if (outcome === 'ok' && user === null) this.data.delete(key)
     return outcome
   }
 
-  restores({ release, isOld }: Pick<Write, 'release' | 'isOld'>) {
-    return this.isErased && this.state === 'absent' && release === 1 && !isOld
+  restores({ release }: Pick<Write, 'release'>) {
+    return this.isErased && this.state === 'absent' && release === 1
   }
 
-  allowedOutcomes({ key, user, release, isOld }: Write) {
-    const state = this.restores({ release, isOld }) ? 'lapsed' : this.state
+  allowedOutcomes({ key, user, release }: Write) {
+    const state = this.restores({ release }) ? 'lapsed' : this.state
     const isTaken = (field: 'email' | 'handle') =>
       [...this.data].some(([other, value]) => other !== key && value[field] === user?.[field])
-    if (release === 0 && (state === 'ready' || (state === 'provisional' && isOld))) return ['INDEX_MISMATCH']
+    if (release === 0 && state === 'ready') return ['INDEX_MISMATCH']
     if (isTaken('email')) return ['NOT_UNIQUE']
     if (release === 0 || !isTaken('handle') || state === 'absent') return ['ok']
-    const isClaim = !isOld && this.data.get(key)?.handle !== user!.handle
+    const isClaim = this.data.get(key)?.handle !== user!.handle
     return state === 'failed' || (state === 'lapsed' && !isClaim) ? ['ok', 'NOT_UNIQUE'] : ['NOT_UNIQUE']
   }
 
@@ -91,8 +85,7 @@ class Application {
     const allowed = this.allowedOutcomes(change)
     const outcome = await this.send(change)
     expect(outcome, this.state).to.be.oneOf(allowed)
-    if (this.state === 'no catalog')
-      this.state = change.release === 0 ? 'absent' : change.isOld ? 'ready' : 'provisional'
+    if (this.state === 'no catalog') this.state = change.release === 0 ? 'absent' : 'provisional'
     else if (this.state === 'provisional' && change.release === 0 && outcome === 'ok') this.state = 'lapsed'
     else if (this.restores(change) && outcome === 'ok') this.state = 'lapsed'
   }
@@ -120,16 +113,14 @@ class Application {
     const user = { email: free('email'), handle: free('handle') }
     await this.plain.put('a', user)
     this.data.set('a', user)
-    return { key: 'b', user: { ...user, email: free('email') }, release: 1, isOld: false }
+    return { key: 'b', user: { ...user, email: free('email') }, release: 1 }
   }
 
   async run(name: string, change: Write) {
-    const [first, second] = this.current
+    const [first, second] = this.releases
     if (name === 'write') await this.write(change)
     else if (name === 'build') {
-      // A failed build of 0.2.0 releases nobody, and it cannot confirm a provisional index.
-      const isOld = change.isOld && !this.hasDuplicates && this.state !== 'provisional'
-      const outcome = await outcomeOf((isOld ? this.old[1] : second).buildIndexes({ repair: change.release === 0 }))
+      const outcome = await outcomeOf(second.buildIndexes({ repair: change.release === 0 }))
       expect(outcome).to.equal(this.hasDuplicates ? 'NOT_UNIQUE' : 'ok')
       this.afterBuild(outcome)
     } else if (name === 'race') {
@@ -149,9 +140,9 @@ class Application {
       expect(await outcomeOf(first.buildIndexes())).to.equal(this.state === 'ready' ? 'INDEX_MISMATCH' : 'ok')
       if (this.state === 'no catalog') this.state = 'absent'
     } else if (name === 'rollback') {
-      if (await (change.isOld ? this.old[0] : first).dropIndex('handle')) this.state = 'absent'
+      if (await first.dropIndex('handle')) this.state = 'absent'
     } else if (name === 'destroy') await this.erase(first.destroy())
-    else await this.runWithoutIndexes(name, { ...change, release: 1, isOld: false })
+    else await this.runWithoutIndexes(name, { ...change, release: 1 })
   }
 
   async runWithoutIndexes(name: string, change: Write) {
@@ -163,7 +154,7 @@ class Application {
       await plain.delete('last id')
     } else if (name === 'bypass' && this.state === 'provisional') {
       // The email index may be built already, and then only a repair would find the value.
-      await this.current[0].dropIndex('email')
+      await this.releases[0].dropIndex('email')
       const duplicate = await this.putUnindexed()
       await this.run('build', change)
       await this.write(duplicate)
@@ -179,8 +170,9 @@ class Application {
     if (this.state !== 'no catalog' && this.state !== 'absent') this.isErased = false
     const isReady = ['no catalog', 'provisional', 'ready'].includes(this.state)
     if (isReady) expect(this.hasDuplicates).to.equal(false)
-    expect(await collect(this.current[0].keys())).to.have.members([...this.data.keys()])
-    const check = async ({ indexes }: (typeof this.current)[1], field: 'email' | 'handle') => {
+    expect(await collect(this.releases[0].keys())).to.have.members([...this.data.keys()])
+    const { indexes } = this.releases[1]
+    const check = async (field: 'email' | 'handle') => {
       if (field === 'handle' && !isReady)
         return expect(await outcomeOf(indexes.handle.get(0))).to.equal('INDEX_NOT_READY')
       const expected = [0, 1, 2, 3, 4].map((value) => [...this.data].find(([, user]) => user[field] === value)?.[0])
@@ -188,45 +180,37 @@ class Application {
       expect(found.map((entry) => entry?.key)).to.deep.equal(expected)
       return expect(await keysOf(indexes[field].scan())).to.deep.equal(expected.filter(Boolean))
     }
-    await Promise.all([this.current[1], this.old[1]].flatMap((view) => [check(view, 'email'), check(view, 'handle')]))
+    await Promise.all([check('email'), check('handle')])
   }
 }
 
 describe('two releases of an application', () => {
-  for (const nodes of ['this release', '0.2.0'])
-    it(`agree with a model through builds, failures and rollbacks, on nodes of ${nodes}`, async function () {
-      const old = await releasedBuild(this, releaseCommits['0.2.0'])
-      await ProxiedCluster.run([...'abc'], async (cluster) => {
-        await Promise.all([...'abc'].map((id) => cluster.start(id, nodes === '0.2.0' ? old : currentBuild)))
-        const [client, oldClient] = [await cluster.openClient(), await cluster.openClient({}, old)]
-        const states = new Set<string>()
-        let runs = 0
-        const steps = fc.array(fc.tuple(action, write), { minLength: 16, maxLength: 16 })
-        const property = fc.asyncProperty(steps, async (all) => {
-          const application = new Application(client.kv, oldClient.kv, `users ${runs++}/`)
-          for (const [name, change] of all) {
-            await application.run(name, change)
-            await application.check()
-            states.add(application.state)
-          }
-        })
-        const by = (release: 0 | 1, key: string, email: number) => ({
-          key,
-          user: { email, handle: 0 },
-          release,
-          isOld: false,
-        })
-        const tour: [string, Write][] = [
-          ['write', by(1, 'a', 0)],
-          ['write', by(0, 'b', 1)],
-          ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
-            (name): [string, Write] => [name, by(1, 'a', 0)],
-          ),
-          ['write', by(0, 'a', 0)],
-          ['write', by(1, 'b', 1)],
-        ]
-        await fc.assert(property, { numRuns: 20, endOnFailure: true, examples: [[tour]] })
-        expect(states).to.have.length(6)
+  it('agree with a model through builds, failures and rollbacks', () =>
+    ProxiedCluster.run([...'abc'], async (cluster) => {
+      await Promise.all([...'abc'].map((id) => cluster.start(id)))
+      const client = await cluster.openClient()
+      const states = new Set<string>()
+      let runs = 0
+      const steps = fc.array(fc.tuple(action, write), { minLength: 16, maxLength: 16 })
+      const property = fc.asyncProperty(steps, async (all) => {
+        const application = new Application(client.kv, `users ${runs++}/`)
+        for (const [name, change] of all) {
+          await application.run(name, change)
+          await application.check()
+          states.add(application.state)
+        }
       })
-    })
+      const by = (release: 0 | 1, key: string, email: number) => ({ key, user: { email, handle: 0 }, release })
+      const tour: [string, Write][] = [
+        ['write', by(1, 'a', 0)],
+        ['write', by(0, 'b', 1)],
+        ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
+          (name): [string, Write] => [name, by(1, 'a', 0)],
+        ),
+        ['write', by(0, 'a', 0)],
+        ['write', by(1, 'b', 1)],
+      ]
+      await fc.assert(property, { numRuns: 20, endOnFailure: true, examples: [[tour]] })
+      expect(states).to.have.length(6)
+    }))
 })

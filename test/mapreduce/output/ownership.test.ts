@@ -12,7 +12,6 @@ import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
 import { OutputLock } from '../../../src/mapreduce/output/output-lock.js'
 import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { withWarnings } from '../../support/warnings.js'
 
 describe('what a job may delete', () => {
@@ -222,20 +221,5 @@ describe('what a job may delete', () => {
     await write(`.out.${id}.tmp/part-00000`)
     await (await openLocal({ location: 'other', temporaryFolder: 'former' })).close()
     expect([existsSync(`.out.${id}.tmp`), await readdir('former')]).to.deep.equal([false, []])
-  })
-
-  it("replaces the outputs of a released build, including one among the application's keys", async function () {
-    this.timeout(120_000)
-    const old = await releasedBuild(this, releaseCommits['0.1.0'])
-    const earlier = await old.openLocal({ location: 'old', workers: 1 })
-    await earlier.kv.put('users/ada', 'mine')
-    for (const output of [old.toFolder('out'), old.toKv({ prefix: 'users/' })])
-      await earlier.mapReduce({ ...job, input: old.fromItems(['old']), output }).result()
-    await Promise.all([earlier.close(), store.close()])
-    store = await openLocal({ location: 'old', workers: 1 })
-    for (const output of [over('out'), toKv({ prefix: 'users/', overwrite: true })]) await run(output)
-    expect(await readFile('out/part-00000', 'utf8')).to.equal('new 1\n')
-    expect(await (await openOutput(store.kv, 'users/')).get('new')).to.equal(1)
-    expect(await store.kv.count({ prefix: 'users/' })).to.equal(3)
   })
 })

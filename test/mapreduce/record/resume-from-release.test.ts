@@ -1,28 +1,34 @@
-/** Tests that a job which a real build of 0.1.0 began keeps its plan, and that such a build can read today's pieces. */
+/** Tests that a job which a real build of the last release began keeps its plan, or starts over. */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { mkdir, readFile, realpath, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
 import type { RecordKind } from '../../../src/mapreduce/api/data-formats.js'
+import { fromFiles, type JobRunner, toArray } from '../../../src/mapreduce/index.js'
 import { planFiles } from '../../../src/mapreduce/plan/plan-files.js'
 import type { HeldSplit, InputPlan } from '../../../src/mapreduce/plan/splits.js'
+import { ModelKV } from '../../../src/testing/model-kv.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { start } from '../../command/support.js'
 import { endOf } from '../../support/child.js'
-import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { currentBuild, type ReleasedBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { withTempDirectory } from '../../support/directories.js'
+import { lastRelease, type ReleasedBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { clusterId, fastTiming, RunnerCluster } from '../support/cluster.js'
 import { readFile as readRecords } from '../support/read-file.js'
+import { writeTownsJob } from '../support/towns-job.js'
 
 const rows = Array.from({ length: 300 }, (_, id) => ({ id, town: `town ${id % 3}` }))
 const csv = `# exported\nid,town\n${rows.map(({ id, town }) => `${id},"${town}"\n`).join('')}`
 const bytesOf = ({ splits }: InputPlan) =>
   Promise.all((splits as HeldSplit[]).map(async (split) => Buffer.from(await split.read(0, split.length)).toString()))
 
-describe('a job that the previous release began', () => {
+describe('a job that the last release began', () => {
   let old: ReleasedBuild
   before(async function () {
     this.timeout(120_000)
-    old = await releasedBuild(this, releaseCommits['0.1.0'])
+    old = await releasedBuild(this, releaseCommits[lastRelease])
   })
 
   const files: [string, RecordKind, string][] = [
@@ -31,73 +37,67 @@ describe('a job that the previous release began', () => {
     ['a JSON array', 'json-file', JSON.stringify(rows, null, 2)],
   ]
   for (const [name, records, content] of files) {
-    it(`keeps its plan of ${name}, which is also the plan in a cluster that is not fully upgraded`, () =>
+    it(`keeps its plan of ${name}`, () =>
       withTempDirectory(async (directory) => {
         const path = join(directory, 'input')
         await writeFile(path, content)
         const options = { splitBytes: 500, maxTasks: 1000, records, signal: new AbortController().signal }
-        const released = await old.load<{ planFiles: typeof planFiles }>('mapreduce/plan-files.js')
+        const released = await old.load<{ planFiles: typeof planFiles }>('mapreduce/plan/plan-files.js')
         const earlier = await released.planFiles([path], undefined, options, { directory })
-        const plan = (isVersion1: boolean, earlierDigest?: Uint8Array) =>
-          planFiles([path], undefined, { ...options, isVersion1 }, { directory, earlierDigest })
-        // Only the wording of the warning differs.
-        const normalized = async (of: InputPlan) =>
-          (await bytesOf(of)).map((text) => text.replace(/^.*\n(?=id,town\n$)/s, ''))
-        for (const kept of [await plan(false, earlier.source!.digest), await plan(true)]) {
-          expect(await normalized(kept)).to.deep.equal(await normalized(earlier))
-          expect(kept.source!.digest).to.deep.equal(earlier.source!.digest)
-        }
-        const current = await plan(false)
-        expect(current.source!.digest).not.to.deep.equal(earlier.source!.digest)
-        expect(await bytesOf(await plan(false, current.source!.digest))).to.deep.equal(await bytesOf(current))
+        const current = await planFiles([path], undefined, options, { directory })
+        expect(current.splits.length).to.be.greaterThan(1)
+        expect(await bytesOf(current)).to.deep.equal(await bytesOf(earlier))
+        expect(current.source!.digest).to.deep.equal(earlier.source!.digest)
       }))
   }
 
-  it('refuses what a node of that release could not read', async () => {
-    const errorOf = (content: string, more = {}) =>
-      readRecords(content, 'csv', { isVersion1: true, splitBytes: 1, ...more }).catch((error) => error)
-    expect(await errorOf(csv, { quote: '' })).to.include({ code: 'WRONG_PROTOCOL' })
-    expect(await errorOf('{"a":1}\n{"a":2}\n')).to.include({ code: 'WRONG_PROTOCOL' })
+  it('starts over if its input was divided by the rules of protocol version 1', async () => {
+    const cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs }) })
+    const jobs = await writeTownsJob(cluster.directory)
+    const [nodeId, runtime, path] = ['node-0', systemRuntime, join(cluster.directory, 'towns.csv')]
+    const messenger = new Messenger({ transport: cluster.network.transport(nodeId), runtime, clusterId, nodeId })
+    try {
+      await Promise.all([writeFile(path, csv), messenger.open()])
+      const released = await old.load<{ JobRunner: typeof JobRunner }>('mapreduce/index.js')
+      const placement = { shards: 1, protocolVersion: async () => 1, isScattered: () => false, holdersOf: () => [] }
+      const runner = new released.JobRunner({
+        messenger,
+        kv: new ModelKV({ runtime, store: cluster.store }),
+        nodeId,
+        jobs,
+        workers: 1,
+        temporaryFolder: join(cluster.directory, 'temporary-0'),
+        timing: fastTiming,
+        peers: () => [{ id: nodeId, address: messenger.address }],
+        placement: placement as never,
+      })
+      const job = runner.run({
+        job: 'towns',
+        input: fromFiles(path),
+        output: toArray(),
+        splitBytes: 100,
+        detached: true,
+      })
+      job.result().catch(() => {})
+      for await (const event of job) if (event.type === 'progress' && event.done >= 5) break
+      await runner.close()
+      await messenger.close()
+
+      const { output, warnings } = await (await cluster.add()).runner.job(job.jobId).result()
+      expect(output)
+        .to.have.property('pairs')
+        .with.deep.members([0, 1, 2].map((town) => [`town ${town}`, 100]))
+      expect(warnings).to.include('The job started over. An earlier release had divided its input by other rules')
+    } finally {
+      await messenger.close()
+      await cluster.close()
+    }
   })
 
-  it('shares its input with an upgraded node, and the other way round', () =>
-    withTempDirectory(async (directory) => {
-      const path = join(directory, 'towns.csv')
-      await writeFile(path, csv)
-      const members = (await freePorts(2)).map((port, at) => ({ id: `n${at}`, address: `127.0.0.1:${port}` }))
-      // Only one node runs tasks, so that each build reads the pieces of the other.
-      for (const worker of [0, 1]) {
-        const builds = [old, currentBuild]
-        const nodes = await Promise.all(
-          members.map(({ id, address }, at) =>
-            builds[at]!.openNode({
-              id,
-              location: join(directory, id),
-              workers: at === worker ? 1 : 0,
-              transport: builds[at]!.tcp({ listen: address }),
-              bootstrap: { nodes: members, groups: 1 },
-            }),
-          ),
-        )
-        try {
-          const [node, build] = [nodes[1 - worker]!, builds[1 - worker]!]
-          await node.ready()
-          const job = {
-            job: 'count-by',
-            params: { column: 'town' },
-            input: build.fromFiles(path),
-            splitBytes: 1000,
-          } as const
-          const { output } = await node.mapReduce({ ...job, output: build.toArray(), reducers: 1 }).result()
-          expect(output.pairs).to.deep.equal([0, 1, 2].map((town) => [`town ${town}`, 100]))
-          if (build === old) continue
-          const table = node.mapReduce({ ...job, output: build.toFolder(join(directory, 'out'), { format: 'csv' }) })
-          expect(await table.result().catch((error) => error)).to.include({ code: 'WRONG_PROTOCOL' })
-        } finally {
-          await Promise.all(nodes.map((node) => node.close()))
-        }
-      }
-    }))
+  it('fails a task that gets a piece of protocol version 1, even if it may skip bad records', async () => {
+    const error = await readRecords('\x1esep=,\nid,town\n1,Oslo\n', 'csv', { skips: true }).catch((error) => error)
+    expect(error.message).to.include('divided by the rules of 0.1.0')
+  })
 
   it('is resumed by the same command with a built-in job, and by no other', () =>
     withTempDirectory(async (temporary) => {

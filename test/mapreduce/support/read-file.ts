@@ -15,19 +15,18 @@ export interface Reading extends FromFilesOptions {
   readonly splitBytes?: number
   readonly job?: ReadOptions
   readonly skips?: boolean
-  readonly isVersion1?: boolean
 }
 
 /** Warnings, skipped records and errors begin with their line, as in `file:3: …`. */
 export async function readFile(content: string | Uint8Array, records: RecordKind, reading: Reading = {}) {
-  const { name = 'file', splitBytes = 8_000_000, job, skips, isVersion1, ...options } = reading
+  const { name = 'file', splitBytes = 8_000_000, job, skips, ...options } = reading
   const directory = await mkdtemp(join(tmpdir(), 'quorate-read-'))
   const path = join(directory, name)
   const result = { values: [] as unknown[], texts: [] as string[], warnings: [] as string[], skipped: [] as string[] }
   try {
     await mkdir(dirname(path), { recursive: true })
     await writeFile(path, content)
-    const plan = { splitBytes, maxTasks: 100_000, records, isVersion1, signal: new AbortController().signal }
+    const plan = { splitBytes, maxTasks: 100_000, records, signal: new AbortController().signal }
     const splits = (await planFiles([path], undefined, plan, { ...fromFiles(path, options), directory }))
       .splits as HeldSplit[]
     for (const split of splits) {
