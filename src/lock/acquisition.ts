@@ -20,16 +20,14 @@ import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import { type HandleContext, HeldLock } from './handle.js'
 import { Interrupt } from './interrupt.js'
-import type { LegacyRecords } from './legacy-records.js'
 import { blockerOf, encodeRecord, entryKey, type LockMode, type QueueKind, queuePrefix } from './queue-entries.js'
 import type { Session } from './session.js'
 import type { SharedQueue, SharedQueues } from './shared-queue.js'
-import { ignore, retryDelayMs, untilDeleted, watchChanges } from './waiting.js'
+import { ignore, retryDelayMs, watchChanges } from './waiting.js'
 
 /** The state that the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {
   readonly runtime: Runtime
-  readonly legacyRecords: LegacyRecords
   readonly queues: SharedQueues
   readonly window: CallWindow
   /** Returns the current session for this TTL, and starts one if necessary. */
@@ -129,7 +127,7 @@ export class Acquisition {
   }
 
   async #runInSession(session: Session, interrupt: Interrupt): Promise<HeldLock | null> {
-    const { kv, runtime, legacyRecords } = this.#context
+    const { runtime } = this.#context
     const { name, permits, mayWait } = this.#request
     if (!mayWait && (await this.#isTaken(interrupt))) return null
     const id = session.newEntryId()
@@ -140,15 +138,7 @@ export class Acquisition {
     let held: HeldLock | null = null
     try {
       let entry = await this.#awaitWrite(pendingEntry, interrupt)
-      const unblocked = this.#waitUntilUnblocked(entry, watch, interrupt)
-      const [isUnblocked, legacyKey] = legacyRecords.mayExist
-        ? await Promise.all([unblocked, this.#send(() => legacyRecords.blockingKey(name, interrupt), interrupt)])
-        : [await unblocked]
-      if (!isUnblocked) return null
-      if (legacyKey !== undefined) {
-        if (!mayWait) return null
-        await untilDeleted(kv, runtime, legacyKey, interrupt.signal, (read) => this.#send(read, interrupt))
-      }
+      if (!(await this.#waitUntilUnblocked(entry, watch, interrupt))) return null
       if (permits !== undefined) {
         if (!(await this.#waitForPermit(interrupt))) return null
         pendingEntry = this.#takePermit(session, entry, id)
@@ -159,10 +149,6 @@ export class Acquisition {
       held = new HeldLock(this.#context, session, { name, key: entry.key, revision: entry.revision })
       this.#context.emit('acquired', held)
       return held
-    } catch (error) {
-      // Of two concurrent waits, the other one must end too.
-      interrupt.abort(error)
-      throw error
     } finally {
       if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.removeEntry(key)).catch(ignore))
     }

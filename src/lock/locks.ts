@@ -27,7 +27,6 @@ import { LockTimeoutError } from './errors.js'
 import { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { Interrupt } from './interrupt.js'
-import { LegacyRecords } from './legacy-records.js'
 import { LockMetrics } from './lock-metrics.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
@@ -70,16 +69,7 @@ export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
   return new KVLocks(kv, takeOptions(optionTable.locks, options))
 }
 
-/**
- * Creates locks on a store that no other process has open. Legacy records in it belong to dead processes and are
- * deleted at once. Waiting for them to expire could take long, because the store's clock stops while the store is
- * closed.
- */
-export function createSoleOwnerLocks(kv: KV, options: LocksOptions): Locks & { readonly metrics: LockMetrics } {
-  return new KVLocks(kv, takeOptions(optionTable.locks, options), true)
-}
-
-/** Creates the locks of a node, which exports their waits as metrics. */
+/** Creates the locks of a node or a local store, which exports their waits as metrics. */
 export function createNodeLocks(kv: KV, options: LocksOptions): Locks & { readonly metrics: LockMetrics } {
   return new KVLocks(kv, takeOptions(optionTable.locks, options))
 }
@@ -102,7 +92,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   readonly #sessions = new Map<number, Session>()
   readonly #tasks = new Set<Promise<unknown>>()
 
-  constructor(kv: KV, options: LocksOptions, isSoleOwner = false) {
+  constructor(kv: KV, options: LocksOptions) {
     super()
     const { prefix, ttlMs, lockDelayMs, label, runtime } = resolveOptions(options, runtimeOf(kv))
     this.#ttlMs = ttlMs
@@ -113,7 +103,6 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       kv,
       runtime,
       prefix,
-      legacyRecords: new LegacyRecords(kv, prefix, isSoleOwner),
       queues: new SharedQueues(kv, runtime),
       window: new CallWindow(runtime),
       emit: (event, ...data) => this.#emitLater(event, ...data),

@@ -13,7 +13,7 @@
  *    that shard too.
  * 2. An entry's key is written only once. So a condition on its revision holds exactly as long as the entry exists.
  * 3. That shard is the one in which 0.1.0-preview kept the lock's record, so a token is greater than all earlier
- *    tokens.
+ *    tokens. Such a record may still be stored under the prefix. It is no queue entry, and is ignored.
  * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
  */
 import { asBuffer } from '../base/bytes.js'

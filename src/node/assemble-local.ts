@@ -18,7 +18,7 @@ import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import { defaultTuning, maxHistoryKeepMs } from '../engine/tuning.js'
 import { limitsOf } from '../kv/limits.js'
-import { createSoleOwnerLocks } from '../lock/locks.js'
+import { createNodeLocks } from '../lock/locks.js'
 import { keepRunningLocks } from '../lock/sole-owner.js'
 import { localNodeId as nodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
 import { JobRunner } from '../mapreduce/runner.js'
@@ -40,7 +40,7 @@ export interface LocalParts {
   readonly runtime: Runtime
   readonly engine: LocalEngine
   readonly kv: KvClient
-  readonly locks: ReturnType<typeof createSoleOwnerLocks>
+  readonly locks: ReturnType<typeof createNodeLocks>
   readonly runner: JobRunner
   readonly archiver: Archiver | undefined
   /** Creates another client, with its own session. */
@@ -119,7 +119,7 @@ export function assembleLocal(
       notices.report('error', error.message, failureFields('BACKGROUND_FAILURE', error)),
     ),
   })
-  const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
+  const locks = createNodeLocks(kv, { ...options.locks, runtime })
   const { location: owner, ...tasks } = taskSettings(
     { ...options, jobStorage: forOwnJobs(options.jobStorage) },
     engine.location,
