@@ -141,15 +141,13 @@ function requires(type: ts.Type, name: string): boolean {
   return properties.every((property) => property !== undefined && !(property.flags & ts.SymbolFlags.Optional))
 }
 
-/** The summary of a declaration's TSDoc, followed by its deprecation. Examples are left to the API reference. */
+/** The summary of a declaration's TSDoc. Examples are left to the API reference. */
 function descriptionOf(declaration: ts.Declaration): string {
   const summary = ts.getJSDocCommentsAndTags(declaration).findLast(ts.isJSDoc)?.comment
-  const deprecation = ts.getJSDocDeprecatedTag(declaration)
-  const text = (comment: typeof summary) =>
-    (ts.getTextOfJSDocComment(comment) ?? '').replace(/\{@link ([^\s|}]+)[\s|]*([^}]*)\}/g, (_link, name, label) =>
-      label === '' ? code(name) : label,
-    )
-  return blocks(text(summary), deprecation === undefined ? '' : `Deprecated. ${text(deprecation.comment)}`)
+  return (ts.getTextOfJSDocComment(summary) ?? '').replace(
+    /\{@link ([^\s|}]+)[\s|]*([^}]*)\}/g,
+    (_link, name, label) => (label === '' ? code(name) : label),
+  )
 }
 
 /** The type as the source writes it. An option that has its own subsection is abbreviated. */

@@ -13,7 +13,6 @@ const renamed: Readonly<Record<string, string>> = {
   location: 'data',
   restoreFrom: 'restore',
   taskHeapBytes: 'task-heap',
-  threadHeapBytes: 'task-heap',
   temporaryFolder: 'temporary',
 }
 

@@ -36,7 +36,7 @@ export const locks: Command = {
 
 /** A token is a string, because it may exceed the integers that JSON readers keep exact. */
 function toJsonLine({ name, holders = [], waiters }: LockInspection): string {
-  const described = holders.map(({ renewals: _deprecated, token, ...holder }) => ({ ...holder, token: `${token}` }))
+  const described = holders.map(({ token, ...holder }) => ({ ...holder, token: `${token}` }))
   return JSON.stringify({ name, holders: described, waiters })
 }
 

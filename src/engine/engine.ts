@@ -12,7 +12,6 @@
 
 import { CorruptionError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
-import { replaceUnusable } from '../base/options/unusable-values.js'
 import { pause } from '../base/waiting.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
@@ -36,7 +35,7 @@ import type { ReplicaRecord } from './storage/directory/identity.js'
 import { CorruptFileError } from './storage/leveldb/database.js'
 import { deleteState } from './storage/state/state-area.js'
 import { StateCheckpoints } from './storage/state/state-checkpoints.js'
-import { defaultTuning, type EngineLimits, type EngineTimers } from './tuning.js'
+import type { EngineLimits, EngineTimers } from './tuning.js'
 
 /** The pause between two batches of deletions. */
 const deletionPauseMs = 10
@@ -126,9 +125,7 @@ export class Engine {
       }),
       replicaOf: (group) => this.host.replica(group),
       chunkBytes: tuning.snapshotChunkBytes,
-      maxBytesPerSecond:
-        tuning.snapshotBytesPerSecond ||
-        replaceUnusable('snapshotBytesPerSecond', 0, defaultTuning.snapshotBytesPerSecond, 'would stall transfers'),
+      maxBytesPerSecond: tuning.snapshotBytesPerSecond,
       onFailure: failReplica,
     })
     const onStorageFailure = (error: unknown) =>

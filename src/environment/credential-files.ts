@@ -27,13 +27,12 @@ export class CredentialFiles {
   #hasRead = false
 
   /** An empty variable names no file. Only a node has clients, but commands may share its environment. */
-  constructor(environment: NodeJS.ProcessEnv, role: 'member' | 'client', warn: (line: string) => void) {
+  constructor(environment: NodeJS.ProcessEnv, role: 'member' | 'client') {
     this.#secret = environment['QUORATE_SECRET']
     for (const name of [secretFile, ...certificateFiles, ...(role === 'member' ? [clientsFile] : [])])
       if (environment[name]) this.#paths.set(name, environment[name])
-    // The entry point of a container may fill the one variable from the other, as was necessary up to 0.3.0.
-    if (this.#secret !== undefined && this.#paths.delete(secretFile))
-      warn(`${secretFile} is ignored because QUORATE_SECRET is set: unset QUORATE_SECRET to use the file`)
+    if (this.#secret !== undefined && this.#paths.has(secretFile))
+      throw new InvalidArgumentError(`Expected either QUORATE_SECRET or ${secretFile}, but not both: unset one of them`)
     const missing = certificateFiles.filter((name) => !this.#paths.has(name))
     if (missing.length > 0 && missing.length < certificateFiles.length)
       throw new InvalidArgumentError(`${missing[0]} is not set: TLS needs all of ${certificateFiles.join(', ')}`)

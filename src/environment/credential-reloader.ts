@@ -47,7 +47,7 @@ export class CredentialReloader {
 
   /** Reads the credentials for the first time. Rejects with InvalidArgumentError. */
   static async load(options: ReloaderOptions): Promise<CredentialReloader> {
-    const files = new CredentialFiles(options.environment, options.role, options.warn)
+    const files = new CredentialFiles(options.environment, options.role)
     return new CredentialReloader(options, files, await files.read())
   }
 

@@ -18,7 +18,6 @@ export type {
   LockHandle,
   LockHolder,
   LockInspection,
-  LockScope,
   Locks,
   LocksEvents,
   LockWaiter,

@@ -8,9 +8,6 @@ import { readEntries } from './shared-queue.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { retryPolicy, watchChanges } from './waiting.js'
 
-/** How many times a lease is renewed within its TTL. */
-const renewalsPerTtl = 3
-
 type Source = Pick<LockContext, 'kv' | 'prefix' | 'runtime'>
 
 export async function inspectLock(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
@@ -94,20 +91,18 @@ function inspectEntries(
 }
 
 async function buildInspection(
-  { kv, runtime }: Source,
+  { kv }: Source,
   name: string,
   holding: readonly QueueEntry[],
   waiting: readonly QueueEntry[],
   options: WaitOptions,
 ): Promise<LockInspection> {
-  const nowMs = runtime.wallClockMs()
   const holders = await Promise.all(
     holding.map(async (queueEntry): Promise<LockHolder> => {
       const waiter = toWaiter(queueEntry)
       const ttlMs = decodeRecord(queueEntry.value)?.ttlMs ?? 0
-      const renewals = Math.max(Math.floor(((nowMs - waiter.sinceMs) * renewalsPerTtl) / ttlMs), 0)
       const leaseLeftMs = (await kv.ttlMs(queueEntry.key, options)) ?? 0
-      return { ...waiter, token: BigInt(queueEntry.revision), ttlMs, leaseLeftMs, renewals }
+      return { ...waiter, token: BigInt(queueEntry.revision), ttlMs, leaseLeftMs }
     }),
   )
   const [holder = null] = holders

@@ -410,12 +410,13 @@ function checkTimeout(timeoutMs: number | undefined): void {
 /**
  * Builds the argument of a `run` callback. Callers may spread it, and a copy that lacked `guard` would write without a
  * fence. Only for a lock without a tag is `guard` not enumerable, because reading it throws.
+ *
+ * Reading `fence` throws too: if it were undefined, the slip `{ fence: scope.fence }` would be an unfenced write.
  */
 function scopeOf(handle: LockHandle, prefix: string): RunScope {
   const scope = {
     [scopeMark]: true,
     token: handle.token,
-    fence: handle.token,
     get guard() {
       return handle.guard()
     },
@@ -424,7 +425,16 @@ function scopeOf(handle: LockHandle, prefix: string): RunScope {
     },
     handle,
   }
-  return Object.defineProperty(scope, 'guard', { enumerable: hasTag(prefix + handle.name) })
+  return Object.defineProperties(scope, {
+    guard: { enumerable: hasTag(prefix + handle.name) },
+    fence: { get: refuseFence },
+  })
+}
+
+function refuseFence(): never {
+  throw new InvalidArgumentError(
+    "A lock's scope has no `fence`: use `guard` as the fence of a write to the store, and `token` for other systems",
+  )
 }
 
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */

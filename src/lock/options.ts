@@ -29,8 +29,6 @@ export interface LocksOptions {
          * 3,600,000. Default: 0.
          */
         readonly lockDelayMs?: number | undefined
-        /** @deprecated This option has no effect. A lease is always renewed three times per TTL. */
-        readonly renewEveryMs?: number | undefined
       }
     | undefined
   /**
@@ -62,11 +60,6 @@ export function resolveOptions(options: LocksOptions, defaultRuntime: Runtime = 
   checkTtl(ttlMs)
   if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
     throw new InvalidArgumentError(`Expected \`lockDelayMs\` to be from 0 to ${maxTtlMs}, got ${lockDelayMs}`)
-  const { renewEveryMs = ttlMs / 3 } = session
-  if (!(renewEveryMs > 0 && renewEveryMs <= ttlMs / 2))
-    throw new InvalidArgumentError(
-      `Expected \`renewEveryMs\` to be above 0 and at most half of \`ttlMs\`, got ${renewEveryMs}`,
-    )
   checkLabel(label)
   if (hasEmptyTag(prefix))
     throw new InvalidArgumentError(

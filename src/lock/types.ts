@@ -120,15 +120,9 @@ export interface LockGroup extends AsyncDisposable {
 }
 
 /** The argument of a `run` callback. */
-export interface RunScope extends LockScope {
+export interface RunScope {
   /** The fencing token (`handle.token`), for resources outside the store. For writes to the store, use `guard`. */
   readonly token: bigint
-}
-
-/** A `RunScope` without `token`, for programs that construct one. */
-export interface LockScope {
-  /** @deprecated Another name for `token`. It is not what the option `fence` takes, which is `guard`. */
-  readonly fence: bigint
   /**
    * The result of `handle.guard()`. Pass it as the `fence` of a write, and the store rejects the write once the lock is
    * no longer held. If the lock's name has no `{tag}`, reading it throws `InvalidArgumentError`, and a copy of the
@@ -196,11 +190,6 @@ export interface LockHolder extends LockWaiter {
   readonly ttlMs: number
   /** How long the lock would stay taken if the holder stopped renewing its lease, in milliseconds. */
   readonly leaseLeftMs: number
-  /**
-   * @deprecated An estimate of the number of renewals, based on the holder's age. Use `leaseLeftMs` to check that it is
-   * alive.
-   */
-  readonly renewals: number
 }
 
 /** The holders and waiters of a lock, as `inspect` returns them. */

@@ -4,7 +4,6 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { optionTable, takeOptions, withDefaults } from '../base/options/options.js'
-import { replaceUnusable } from '../base/options/unusable-values.js'
 import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -57,8 +56,6 @@ export interface JobRunnerOptions {
    * or less with under 1 GiB of memory.
    */
   readonly taskHeapBytes?: number | undefined
-  /** Another name for `taskHeapBytes`, in bytes. Set only one of them. */
-  readonly threadHeapBytes?: number | undefined
   /**
    * The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB, or less with
    * under 1 GiB of memory.
@@ -114,20 +111,14 @@ export function createContext(
   location?: string,
 ): RunnerContext & { readonly messenger: Loopback } {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
-  const { kv, placement, nodeId, peers, workers, taskMemoryBytes } = options
+  const { kv, placement, nodeId, peers, workers, taskHeapBytes, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
     throw new InvalidArgumentError(
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
     )
   checkTaskOptions(options)
   checkJobStorage(options.jobStorage)
-  checkSize('threadHeapBytes', options.threadHeapBytes, 1)
-  if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
-    throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
-  let { taskHeapBytes = options.threadHeapBytes } = options
-  if (taskHeapBytes !== undefined && taskHeapBytes < minTaskHeapBytes)
-    taskHeapBytes = replaceUnusable('threadHeapBytes', taskHeapBytes, minTaskHeapBytes, 'leaves no room for a task')
   const timing = timingOf(options.timing)
   const jobs = { ...builtInJobs, ...options.jobs }
   const { temporaryFolder, runtime = systemRuntime } = options
@@ -153,24 +144,19 @@ export function createContext(
 }
 
 function timingOf(options: JobRunnerOptions['timing']): Required<JobTiming> {
-  const { record, claim, ...intervals } = withDefaults(defaultJobTiming, options)
-  const times = { ...intervals, ...record, ...claim }
-  for (const [name, value] of Object.entries(times))
-    if (!(value >= 0)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least 0, got ${value}`)
-  const defaults = { ...defaultJobTiming, ...defaultJobTiming.record }
-  const timeout = (name: keyof typeof times & keyof typeof defaults): number =>
-    times[name] < 1 ? replaceUnusable(name, times[name], defaults[name], 'would expire at once') : times[name]
-  const ttl = (name: keyof typeof record): number =>
-    Number.isFinite(times[name]) && times[name] > maxTtlMs
-      ? replaceUnusable(name, times[name], maxTtlMs, 'exceeds the longest TTL')
-      : timeout(name)
-  return {
-    ...intervals,
-    coordinatorTimeoutMs: timeout('coordinatorTimeoutMs'),
-    nodeTimeoutMs: timeout('nodeTimeoutMs'),
-    record: { claimMs: ttl('claimMs'), keepMs: ttl('keepMs') },
-    claim,
+  const timing = withDefaults(defaultJobTiming, options)
+  const { record, claim, coordinatorTimeoutMs, nodeTimeoutMs, ...intervals } = timing
+  const checkAtLeast = (min: number, times: Readonly<Record<string, number>>) => {
+    for (const [name, value] of Object.entries(times))
+      if (!(value >= min))
+        throw new InvalidArgumentError(`\`${name}\` must be a number of at least ${min}, got ${value}`)
   }
+  checkAtLeast(0, { ...intervals, ...claim })
+  checkAtLeast(1, { coordinatorTimeoutMs, nodeTimeoutMs })
+  for (const [name, ttlMs] of Object.entries(record))
+    if (!(ttlMs >= 1 && (ttlMs <= maxTtlMs || ttlMs === Number.POSITIVE_INFINITY)))
+      throw new InvalidArgumentError(`\`${name}\` must be from 1 to ${maxTtlMs} (ten years), or Infinity, got ${ttlMs}`)
+  return timing
 }
 
 /** The nodes other than this one that may run tasks. */

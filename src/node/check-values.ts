@@ -46,6 +46,10 @@ export function checkCommon(
   { limits, locks = {}, jobStorage, tuning }: NodeOptions | LocalOptions,
   amounts: Record<string, number | undefined>,
 ) {
+  if (!((tuning?.snapshotBytesPerSecond ?? 1) > 0))
+    throw new InvalidArgumentError(
+      `Expected \`snapshotBytesPerSecond\` to be above 0, got ${tuning?.snapshotBytesPerSecond}: for no limit, pass Infinity`,
+    )
   for (const [name, value] of [...Object.entries(amounts), ...Object.entries(tuning ?? {})])
     checkTimeout(name, (value as number | undefined) ?? 0)
   if ((tuning?.historyKeepMs ?? 1) < 1)

@@ -11,7 +11,7 @@ import { withTempDirectory } from '../support/directories.js'
 import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { withSite } from '../support/site.js'
 
-const tokenOf = (store: LocalStore | Node) => store.lock('billing').run(({ fence }) => Number(fence))
+const tokenOf = (store: LocalStore | Node) => store.lock('billing').run(({ token }) => Number(token))
 
 async function localToken(options: Parameters<typeof openLocal>[0], backup?: string): Promise<number> {
   const store = await openLocal(options)

@@ -70,11 +70,18 @@ describe('the credential files', () => {
     expect(warnings).to.deep.equal([])
   })
 
-  it('leave QUORATE_SECRET its meaning and its priority, even with several lines', async () => {
+  it('leave QUORATE_SECRET its meaning, even with several lines', async () => {
     const wrapped = `${next}\n${current}\n`
-    const change = await open({ SECRET_FILE: '', CLIENTS_FILE: '[]' }, { QUORATE_SECRET: wrapped })
+    const change = await open({ CLIENTS_FILE: '[]' }, { QUORATE_SECRET: wrapped, QUORATE_SECRET_FILE: '' })
     expect((await change({ CLIENTS_FILE: '[ ]' }))?.secret).to.equal(wrapped)
-    expect(warnings.join()).to.include('QUORATE_SECRET_FILE is ignored')
+  })
+
+  it('refuse QUORATE_SECRET beside the file of secrets, whatever its value', async () => {
+    for (const secret of [current, next, '']) {
+      const error = await failureOf(open({ SECRET_FILE: current }, { QUORATE_SECRET: secret }))
+      expect(error).to.include({ code: 'INVALID_ARGUMENT' })
+      expect(String(error)).to.include('either QUORATE_SECRET or QUORATE_SECRET_FILE').and.not.include('hush')
+    }
   })
 
   it('are not loaded while they are changing', async () => {

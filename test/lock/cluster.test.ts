@@ -48,9 +48,9 @@ for (const thread of threadModes)
           const tokens: bigint[] = []
           let holders = 0
           const count = (node: Node) =>
-            node.lock('l').run(async ({ fence }) => {
+            node.lock('l').run(async ({ token }) => {
               expect(++holders).to.equal(1)
-              tokens.push(fence)
+              tokens.push(token)
               await node.kv.put('key', 'value')
               holders--
             })

@@ -80,7 +80,7 @@ describe('the guard of a lock', () => {
         await kv.put('{order 7}/state', 'paid', { fence: scope.guard })
         // The whole scope is passed as the options, for its signal.
         expect((await kv.get('{order 7}/state', scope))?.version).to.equal(1)
-        return rejection(kv.put('{order 7}/state', 'wrong', { fence: scope.fence } as object))
+        return rejection(kv.put('{order 7}/state', 'wrong', { fence: scope.token } as object))
       }),
     )
     expect(refused).to.be.instanceOf(InvalidArgumentError)
@@ -88,6 +88,23 @@ describe('the guard of a lock', () => {
     await world.runtime.settle(
       locks.lock('untagged').run((scope) => expect(() => scope.guard).to.throw(InvalidArgumentError, 'tag')),
     )
+  })
+
+  it('cannot be replaced by `scope.fence` or by the whole scope, which would leave the write unfenced', async () => {
+    const world = new World(5)
+    const { locks, kv } = world.client('a')
+    const key = '{order 7}/state'
+    for (const lock of [name, 'untagged'])
+      await world.runtime.settle(
+        locks.lock(lock).run(async (scope) => {
+          expect(() => Reflect.get(scope, 'fence')).to.throw(InvalidArgumentError, /`guard`.*`token`/)
+          const { handle: _handle, ...rest } = scope
+          for (const options of [scope, { ...scope }, rest])
+            for (const write of [() => kv.put(key, '', options), () => kv.batch([{ put: key, value: '' }], options)])
+              expect((await rejection(write())).message).to.include('pass its `guard` as `fence`')
+        }),
+      )
+    expect(await world.runtime.settle(kv.get(key))).to.equal(undefined)
   })
 
   it('requires a name with a tag, and explains that in its error', async () => {

@@ -489,7 +489,7 @@ describe('a lock holder', () => {
         .locks.lock('l')
         .run((scope) => ({ ...scope })),
     )
-    expect(Object.keys(spread)).to.have.members(['token', 'fence', 'signal', 'handle'])
+    expect(Object.keys(spread)).to.have.members(['token', 'signal', 'handle'])
     expect(spread.signal).to.equal(spread.handle.signal)
   })
 

@@ -137,7 +137,6 @@ describe('lock', () => {
         expect((await c.locks.inspect('l')).holder).to.include({
           label: 'nightly report',
           token: handle.token,
-          renewals: 0,
           ttlMs,
         })
         const waiting = b.locks.acquire('l')
@@ -146,7 +145,7 @@ describe('lock', () => {
         const seen = await c.locks.inspect('l')
         expect(world.changes.length).to.equal(writes)
         expect(seen.holder?.token).to.equal(handle.token)
-        expect(seen.holder?.renewals).to.be.at.least(4)
+        expect(seen.holder?.leaseLeftMs).to.be.above(ttlMs / 2)
         expect(seen.waiters.map(({ label }) => label)).to.deep.equal(['b'])
         await handle.release()
         await waiting
@@ -647,12 +646,12 @@ describe('lock', () => {
   })
 
   describe('run', () => {
-    it('passes a fence and a signal to the callback, returns its value, and releases the lock', async () => {
+    it('passes a token and a signal to the callback, returns its value, and releases the lock', async () => {
       const world = new World(50)
       const { locks } = world.client('a')
       const value = await world.runtime.settle(
-        locks.lock('l').run(({ fence, signal, handle }) => {
-          expect(fence).to.equal(handle.token)
+        locks.lock('l').run(({ token, signal, handle }) => {
+          expect(token).to.equal(handle.token)
           expect(signal).to.equal(handle.signal)
           expect(handle.held).to.equal(true)
           return 42
@@ -814,8 +813,6 @@ describe('lock', () => {
       for (const bad of [0, -1, 99, 3_600_001, 315_360_000_000, Number.NaN, Number.POSITIVE_INFINITY]) {
         expect(() => createLocks(kv, { session: { ttlMs: bad } }), `ttlMs ${bad}`).to.throw(InvalidArgumentError)
       }
-      expect(() => createLocks(kv, { session: { ttlMs: 1000, renewEveryMs: 600 } })).to.throw(InvalidArgumentError)
-      expect(() => createLocks(kv, { session: { renewEveryMs: 0 } })).to.throw(InvalidArgumentError)
       expect(() => createLocks(kv, { label: 'x'.repeat(129) })).to.throw(InvalidArgumentError)
       expect(() => locks.lock('')).to.throw(InvalidArgumentError)
       for (const call of [

@@ -151,7 +151,7 @@ describe('the MapReduce engine', () => {
 
   it('works through ten times the input that fits into the heap of a task', async () => {
     const heapBytes = 24 * 1024 * 1024
-    const options = () => ({ threadHeapBytes: heapBytes, taskMemoryBytes: 2_000_000, outputMemoryBytes: 1_000_000 })
+    const options = () => ({ taskHeapBytes: heapBytes, taskMemoryBytes: 2_000_000, outputMemoryBytes: 1_000_000 })
     cluster = await RunnerCluster.start({ nodes: 1, workers: 1, options })
     const params = { copies: 1575, bytes: 10_000 }
     const input = fromItems(Array.from({ length: 16 }, (_, number) => String(number)))

@@ -437,7 +437,7 @@ describe('jobs under faults', () => {
     ['memory', 'WORKER_CRASHED', /memory|heap/i],
   ]
   it('hazard w6: code that breaks a rule gets an error that names the rule', async () => {
-    await start({ nodes: 1, options: () => ({ threadHeapBytes: 32 * 1024 * 1024 }) })
+    await start({ nodes: 1, options: () => ({ taskHeapBytes: 32 * 1024 * 1024 }) })
     for (const [how, code, message] of rules) {
       const job = node(0).runner.run({
         job: 'faulty',

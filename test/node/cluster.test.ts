@@ -156,10 +156,10 @@ describe('a cluster of three nodes', () => {
         let inside = 0
         const work = nodes.flatMap((node) =>
           Array.from({ length: 3 }, () =>
-            node.lock('report').run(async ({ fence }) => {
+            node.lock('report').run(async ({ token }) => {
               expect(++inside).to.equal(1)
-              fences.push(fence)
-              await node.kv.put('touched', `${fence}`)
+              fences.push(token)
+              await node.kv.put('touched', `${token}`)
               inside--
             }),
           ),

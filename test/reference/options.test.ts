@@ -4,13 +4,12 @@
  * Invariants:
  * 1. A section without a trial fails, and so does an option without a valid value.
  * 2. Samples, stated choices and stated limits work. A value just beyond a stated limit is refused.
- * 3. An extreme number works, or is replaced with a warning or refused with an error that names the option. The maximum
- *    that this error states works too.
+ * 3. An extreme number works, or is refused with an error that names the option. The maximum that this error states
+ *    works too.
  * 4. An optional option may be undefined, unless that could delete or expose more than the caller intends.
  */
 import { inspect } from 'node:util'
 import { expect } from 'chai'
-import { unusableValueCode } from '../../src/base/options/unusable-values.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { forgetWarnings } from '../../src/base/warn-once.js'
 import { InvalidArgumentError, JobFailedError, type Lease } from '../../src/index.js'
@@ -137,7 +136,6 @@ describe('the options of the reference', () => {
       await check(value, (error) => {
         if (isRefusal(error)) advisedMax ??= rangeOf(error!.message).max
         if (error === undefined || (isRefusal(error) && `${error} ${error.cause}`.includes(name))) return true
-        if ('code' in error && error.code === unusableValueCode) return error.message.includes(name)
         if (/^if[A-Z]/.test(name)) return /ConditionFailed/.test(`${error} ${error.cause}`)
         const effect = trial.effects?.[name] ?? (name === 'timeoutMs' ? /TIMEOUT|OUTCOME_UNKNOWN/ : undefined)
         return value <= 1 && effect?.test(inspect(error)) === true

@@ -17,8 +17,6 @@ export interface Kind {
   /** The options nested inside this one. */
   readonly nestedShape?: Shape
   readonly isRequired?: true
-  /** The option is still accepted, but has no effect, so it is never suggested. */
-  readonly isDeprecated?: true
 }
 
 const rejectAll = () => false
@@ -145,10 +143,6 @@ export function booleanOr({ nestedShape }: Kind): Kind {
 
 export function required(kind: Kind): Kind {
   return { ...kind, isRequired: true }
-}
-
-export function deprecated(kind: Kind): Kind {
-  return { ...kind, isDeprecated: true }
 }
 
 /** Like `Partial`, but each option also accepts `undefined` under `exactOptionalPropertyTypes`. */

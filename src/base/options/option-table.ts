@@ -11,7 +11,6 @@ import {
   booleanOr,
   bytes,
   callback,
-  deprecated,
   httpServer,
   iterable,
   keyBound,
@@ -93,7 +92,7 @@ const tuning = shape({
 const locks = shape({
   prefix: string,
   ttlMs: number,
-  session: nested(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: deprecated(number) })),
+  session: nested(shape({ ttlMs: number, lockDelayMs: number })),
   label: string,
 })
 const acquire = shape({ ...wait, label: string, ttlMs: number, mode: string })
@@ -412,7 +411,6 @@ export const options = {
     runtime,
     workers: number,
     taskHeapBytes: number,
-    threadHeapBytes: number,
     taskMemoryBytes: number,
     jobStorage,
     outputMemoryBytes: number,

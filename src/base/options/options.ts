@@ -15,7 +15,7 @@ import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-op
 import { describe, likelyName } from './messages.js'
 import { isObject, isOfKind, type Kind, type PartialOptions, type Shape } from './option-kinds.js'
 import { condition, levelOperation, operation, options as optionTable, parts } from './option-table.js'
-import { type ForeignOption, isTokenOfScope } from './refusals.js'
+import { type ForeignOption, isTokenOfScope, isUnfencedLockScope } from './refusals.js'
 
 /** A shape that has a kind for every property of an options type. */
 export type ShapeOf<Options> = { readonly [Name in keyof Options]-?: Kind }
@@ -33,7 +33,7 @@ const isEntryField: IsData = (name, input) =>
 
 /** Other packages add their own options in abstract-level, so only what looks like one of ours is checked. */
 const isOfOtherPackage: IsData = (name, _options, shape) =>
-  !shareableNames.has(name) && (entryNames.has(name) || likelyName(name, namesOf(shape)) === undefined)
+  !shareableNames.has(name) && (entryNames.has(name) || likelyName(name, Object.keys(shape)) === undefined)
 
 /** The default for calls without options. It avoids both an allocation and the validation. */
 export const noOptions: Readonly<Record<string, never>> = Object.freeze({})
@@ -191,6 +191,8 @@ function isInheritedFromClass(options: object, name: string): boolean {
 
 /** Throws unless the call may ignore an option that it does not have. */
 function checkForeign(shape: Shape, option: ForeignOption, where: string): void {
+  if ('fence' in shape && isUnfencedLockScope(option))
+    throw new InvalidArgumentError("A lock's scope does not fence a write: pass its `guard` as `fence`")
   if (isTokenOfScope(option)) return
   const rules = rulesOf(shape)
   if (rules === undefined || !shareableNames.has(option.name)) throw unknownOptionError(shape, option.name, where)
@@ -203,7 +205,7 @@ function refusedOptionError({ calls }: CallRules, name: string, advice = placeOf
 }
 
 function unknownOptionError(shape: Shape, name: string, where: string): InvalidArgumentError {
-  const likely = likelyName(name, namesOf(shape)) ?? nestedPathOf(shape, name)
+  const likely = likelyName(name, Object.keys(shape)) ?? nestedPathOf(shape, name)
   const hint = likely === undefined ? placeOf(name) : `did you mean \`${likely}\`?`
   return new InvalidArgumentError(
     `Unknown option \`${name}\`${where === '' ? '' : ` in ${where}`}${hint === undefined ? '' : `: ${hint}`}`,
@@ -219,15 +221,10 @@ function listed(calls: readonly string[]): string {
   return calls.length === 1 ? calls[0]! : `${calls.slice(0, -1).join(', ')} or ${calls.at(-1)}`
 }
 
-/** The names that may be suggested. */
-function namesOf(shape: Shape): string[] {
-  return Object.keys(shape).filter((name) => shape[name]!.isDeprecated !== true)
-}
-
 /** The path of a nested option that the caller passed one level too high. */
 function nestedPathOf(shape: Shape, name: string): string | undefined {
   for (const [outer, { nestedShape: inner }] of Object.entries(shape)) {
-    const likely = inner && likelyName(name, namesOf(inner))
+    const likely = inner && likelyName(name, Object.keys(inner))
     if (likely !== undefined) return `${outer}.${likely}`
   }
   return undefined

@@ -88,6 +88,11 @@ export const isPartOfScope: Exception = ({ options }) => 'fence' in options || s
 export const isTokenOfScope: Exception = (option) =>
   option.name === 'token' && typeof option.value === 'bigint' && isPartOfScope(option)
 
+/** The options are the scope of `lock.run`, or a copy of it, and the caller has not added a `fence`. */
+export function isUnfencedLockScope({ options }: ForeignOption): boolean {
+  return scopeMark in options && 'token' in options && !Object.keys(options).includes('fence')
+}
+
 function isKey(value: unknown): value is string | Uint8Array {
   return typeof value === 'string' || isBytes(value)
 }

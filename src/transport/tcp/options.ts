@@ -2,7 +2,6 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import { string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
-import { replaceUnusable } from '../../base/options/unusable-values.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
 import type { ConnectionLimits, TcpRefusal } from './connection.js'
@@ -69,9 +68,6 @@ const limitNames = [
   'maxConnections',
   'maxConnectionsPerHost',
   'maxHalfOpenConnections',
-  'handshakeTimeoutMs',
-  'frameTimeoutMs',
-  'silenceTimeoutMs',
   'pingIntervalMs',
 ] as const
 
@@ -80,10 +76,11 @@ export function connectionLimits(options: TcpOptions): ConnectionLimits {
   for (const name of limitNames)
     if (!((options[name] ?? 0) >= 0))
       throw new InvalidArgumentError(`Expected \`${name}\` to be 0 or more, got ${options[name]}`)
-  const timeout = (name: keyof TcpOptions & `${string}TimeoutMs`, defaultMs: number): number =>
-    options[name] === 0
-      ? replaceUnusable(name, 0, defaultMs, 'would close healthy connections')
-      : (options[name] ?? defaultMs)
+  const timeout = (name: keyof TcpOptions & `${string}TimeoutMs`, defaultMs: number): number => {
+    const timeoutMs = options[name] ?? defaultMs
+    if (timeoutMs > 0) return timeoutMs
+    throw new InvalidArgumentError(`Expected \`${name}\` to be above 0, got ${timeoutMs}: for no limit, pass Infinity`)
+  }
   const maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
   if (!(maxFrameBytes >= 1024 && maxFrameBytes <= 0x7fffffff))
     throw new InvalidArgumentError(`Expected \`maxFrameBytes\` to be from 1024 to 2^31-1, got ${maxFrameBytes}`)

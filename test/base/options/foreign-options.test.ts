@@ -206,9 +206,8 @@ describe('the options of other calls', () => {
     }
     await locks.lock('{s}').run(async (scope) => {
       await kv.put('{s}/1', '1', { ...scope, fence: scope.guard })
-      const { fence: _fence, handle: _handle, ...rest } = scope
+      const { handle: _handle, ...rest } = scope
       await kv.get('{s}/1', rest)
-      await kv.put('{s}/1', '1', rest)
       const onlyToken = { signal: scope.signal, token: scope.token }
       expect(await kv.put('{s}/1', '2', onlyToken).catch(String)).to.match(/Unknown option `token`/)
       await fixture().queue.add({}, scope)

@@ -38,11 +38,10 @@ describe('options', () => {
     })
 
     it(`${name} suggests only options that it has`, async () => {
-      for (const guess of ['min', 'revision', 'attempts', 'ttl', 'since', 'port', 'renewEvery', 'withoutValues']) {
+      for (const guess of ['min', 'revision', 'attempts', 'ttl', 'since', 'port', 'withoutValues']) {
         const error = await failureWith((options) => ({ ...options, [guess]: 1 }))
         const hint = /did you mean `(\w+)/.exec(error!.message)?.[1]
         if (hint !== undefined) expect(Object.keys(shape), error!.message).to.include(hint)
-        expect(error!.message).to.not.include('renewEveryMs')
       }
     })
 

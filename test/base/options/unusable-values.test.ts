@@ -1,27 +1,18 @@
-/** Tests that values and arguments with which a program of 0.2.0 could be correct are not refused. */
-import { setImmediate } from 'node:timers/promises'
+/** Tests that a limit or timeout that cannot work is refused, while an argument that asks for nothing is not. */
+import { readdirSync } from 'node:fs'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { fromKv, openNode, toArray, toKv } from '../../../src/index.js'
+import { fromKv, InvalidArgumentError, openNode, toArray, toKv } from '../../../src/index.js'
 import { checkJob } from '../../../src/mapreduce/api/job-options.js'
 import { defaultJobTiming } from '../../../src/mapreduce/api/timing.js'
 import { createContext, type JobRunnerOptions } from '../../../src/mapreduce/runner-options.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
-import { connectionLimits } from '../../../src/transport/tcp/options.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
-import { withWarnings } from '../../support/warnings.js'
 
 describe('a value that cannot work', () => {
-  const test = (name: string, run: () => unknown) =>
-    it(`is replaced in ${name}, with a warning`, () =>
-      withWarnings('QUORATE_OPTION', async (messages) => {
-        await run()
-        await setImmediate()
-        expect(messages).to.have.length(1)
-        expect(messages[0]).to.include(name)
-      }))
-
   function contextOf(options: Partial<JobRunnerOptions>) {
     const messenger = { address: 'a', request: async () => new Uint8Array(), handle() {} }
     return createContext({
@@ -35,26 +26,43 @@ describe('a value that cannot work', () => {
   }
 
   for (const name of ['handshakeTimeoutMs', 'frameTimeoutMs', 'silenceTimeoutMs'])
-    test(name, () => expect(connectionLimits({ [name]: 0 })).to.deep.equal(connectionLimits({})))
+    it(`is refused in ${name}`, () => {
+      for (const value of [0, -1, Number.NaN])
+        expect(() => tcp({ [name]: value })).to.throw(InvalidArgumentError, `\`${name}\` to be above 0, got ${value}`)
+    })
 
-  for (const name of ['coordinatorTimeoutMs', 'nodeTimeoutMs'])
-    test(name, () => expect(contextOf({ timing: { [name]: 0 } }).timing).to.deep.equal(defaultJobTiming))
+  for (const name of ['coordinatorTimeoutMs', 'nodeTimeoutMs'] as const)
+    it(`is refused in ${name}`, () => {
+      const used = (value: number) => contextOf({ timing: { [name]: value } }).timing[name]
+      for (const value of [0, 0.5, -1, Number.NaN])
+        expect(() => used(value)).to.throw(
+          InvalidArgumentError,
+          `\`${name}\` must be a number of at least 1, got ${value}`,
+        )
+      expect(used(1)).to.equal(1)
+    })
 
-  const { record } = defaultJobTiming
   for (const name of ['claimMs', 'keepMs'] as const)
-    for (const [value, used] of [
-      [0, record[name]],
-      [Number.MAX_SAFE_INTEGER, 3650 * 86_400_000],
-    ])
-      test(`${name}: ${value}`, () =>
-        expect(contextOf({ timing: { record: { ...record, [name]: value } } }).timing.record[name]).to.equal(used))
+    it(`is refused in ${name}`, () => {
+      const tenYearsMs = 3650 * 86_400_000
+      const used = (value: number) =>
+        contextOf({ timing: { record: { ...defaultJobTiming.record, [name]: value } } }).timing.record[name]
+      for (const value of [0, 0.5, tenYearsMs + 1, Number.NaN])
+        expect(() => used(value)).to.throw(
+          InvalidArgumentError,
+          new RegExp(`${name}.* 1 to ${tenYearsMs}.*got ${value}$`),
+        )
+      for (const value of [1, tenYearsMs, Number.POSITIVE_INFINITY]) expect(used(value)).to.equal(value)
+    })
 
-  test('threadHeapBytes', () => expect(contextOf({ threadHeapBytes: 12e6 }).taskHeapBytes).to.equal(2 ** 24))
-
-  test('snapshotBytesPerSecond', () =>
+  it('is refused in snapshotBytesPerSecond, before the directory is used', () =>
     withTempDirectory(async (location) => {
       const transport = new MemoryNetwork().transport('a')
-      await (await openNode({ location, transport, bootstrap: true, tuning: { snapshotBytesPerSecond: 0 } })).close()
+      const tuning = { snapshotBytesPerSecond: 0 }
+      const error = await failureOf(openNode({ location, transport, bootstrap: true, tuning }))
+      expect(error).to.be.instanceOf(InvalidArgumentError)
+      expect(String(error)).to.include('`snapshotBytesPerSecond` to be above 0, got 0')
+      expect(readdirSync(location)).to.deep.equal([])
     }))
 })
 

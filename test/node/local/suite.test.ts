@@ -64,10 +64,10 @@ describe('on a local store', () => {
       await Promise.all(
         all.flatMap((locks) =>
           [1, 2, 3].map(() =>
-            locks.lock('report').run(async ({ fence }) => {
+            locks.lock('report').run(async ({ token }) => {
               expect(++inside).to.equal(1)
               await store.kv.put('work', 'done')
-              tokens.push(fence)
+              tokens.push(token)
               inside--
             }),
           ),

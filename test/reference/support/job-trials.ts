@@ -202,7 +202,7 @@ export const jobTrials: Trials = {
   },
   'new JobRunner': {
     samples: (f) => ({
-      ...each('threadHeapBytes taskMemoryBytes outputMemoryBytes', 2 ** 26),
+      ...each('taskHeapBytes taskMemoryBytes outputMemoryBytes', 2 ** 26),
       messenger: ['a new one'],
       kv: [f.kv],
       nodeId: ['runner'],

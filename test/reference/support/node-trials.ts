@@ -232,7 +232,7 @@ export const nodeTrials: Trials = {
     run: (locks, f) => (locks.runtime ? useDisk(openLocal, { locks }, f) : useLocks(locks)),
   },
   'Options in locks.session': {
-    samples: () => each('lockDelayMs renewEveryMs', 100),
+    samples: () => each('lockDelayMs', 100),
     run: (session) => useLocks({ session }),
   },
   'Options in diskReserve': {
