@@ -4,26 +4,29 @@
  * Invariant: an example is left out only if test/docs runs the same code, with the same setup and expected output.
  */
 import { rmSync } from 'node:fs'
-import { basename } from 'node:path'
 import { expect } from 'chai'
 import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { diagnostics, modulesOf } from '../docs/support/compile-pages.js'
-import { guides, pages, read } from '../docs/support/pages.js'
+import { pages, read } from '../docs/support/pages.js'
 import { createReaderProject } from '../docs/support/reader-project.js'
 import { runPage, setupFileOf, setupOf } from '../docs/support/run-page.js'
 import { compile } from '../docs/tsdoc/compile.js'
-import { examplesIn, sourceExamples } from '../docs/tsdoc/extract.js'
+import { type Example, examplesIn, sourceExamples } from '../docs/tsdoc/extract.js'
 import { run } from '../docs/tsdoc/run.js'
 import { notRun } from '../support/not-run.js'
-import { lastRelease } from '../support/released-build.js'
+import { allReleases, lastRelease } from '../support/released-build.js'
 import { exampleExceptions } from './exceptions.js'
-import { amended, checkWith, commit, isAvailable, programOf, releasedTexts } from './support/released-manual.js'
+import {
+  amended,
+  checkWith,
+  commit,
+  isAvailable,
+  programOf,
+  releasedTexts,
+  withoutUpgradeStep,
+} from './support/released-manual.js'
 
-const pagePaths = ['README.md', 'CHANGELOG.md', 'bench/*.md', 'docs/*.md', 'examples/*.md', ':!docs/reference/api']
-
-/** Finds a released page, which may have moved into a directory of guides. */
-const currentPathOf = (page: string) =>
-  pages.includes(page) ? page : guides.find((guide) => basename(guide) === basename(page))
+const pagePaths = ['README.md', 'bench/*.md', 'docs/*.md', 'examples/*.md', ':!docs/reference/api', ':!docs/internals']
 
 async function inProject(work: (project: string) => Promise<void>): Promise<void> {
   const project = createReaderProject()
@@ -37,8 +40,8 @@ describe(`the manual of ${lastRelease}`, function () {
   const releasedSetupOf = (page: string) => setups.get(setupFileOf(page)) ?? ''
   const changedPages = new Map(
     [...releasedTexts('^ *```(js|ts|sh)$', ...pagePaths)].filter(([page, text]) => {
-      const path = currentPathOf(page)
-      return path === undefined || programOf(text) !== programOf(read(path)) || releasedSetupOf(page) !== setupOf(path)
+      if (!pages.includes(page)) return true
+      return programOf(text) !== programOf(read(page)) || releasedSetupOf(page) !== setupOf(page)
     }),
   )
 
@@ -47,7 +50,7 @@ describe(`the manual of ${lastRelease}`, function () {
   })
 
   for (const [page, original] of changedPages)
-    it(currentPathOf(page) ?? page, () =>
+    it(page, () =>
       checkWith(
         exampleExceptions.filter(({ file }) => file === page),
         async (exceptions) => {
@@ -61,20 +64,19 @@ describe(`the manual of ${lastRelease}`, function () {
   it('the API reference', () =>
     checkWith(
       exampleExceptions.filter(({ file }) => sources.has(file)),
-      (exceptions) =>
-        inProject(async (project) => {
-          const current = new Set(sourceExamples().map(({ code }) => code))
-          const examples = [...sources].flatMap(([file, text]) => examplesIn(file, amended(file, text, exceptions)))
+      async (exceptions) => {
+        const current = new Set(sourceExamples().map(({ code }) => code))
+        const isChanged = ({ code }: Example) => !current.has(code)
+        const examples = [...sources].flatMap(([file, text]) => examplesIn(file, amended(file, text, exceptions)))
+        expect(examples).to.not.be.empty
+        if (!examples.some(isChanged)) return
+        await inProject(async (project) => {
           // All are compiled, because one example may import another.
           const { modules, problems } = await compile(project, examples)
           expect(problems).to.deep.equal([])
-          expect(
-            await run(
-              project,
-              modules.filter(({ code }) => !current.has(code)),
-            ),
-          ).to.deep.equal([])
-        }),
+          expect(await run(project, modules.filter(isChanged))).to.deep.equal([])
+        })
+      },
     ))
 
   it('has exceptions only for the files that are checked', () => {
@@ -82,7 +84,28 @@ describe(`the manual of ${lastRelease}`, function () {
   })
 })
 
+describe('the changelog', () => {
+  const changelog = read('CHANGELOG.md')
+
+  it('has an upgrade step for each exception', () => {
+    expect(withoutUpgradeStep(exampleExceptions, changelog)).to.deep.equal([])
+  })
+
+  it(`names no later release than ${lastRelease}, except in its first section`, () => {
+    // The first section may describe the next release, which cannot know its own commit.
+    const [, ...released] = changelog.match(/(?<=^## )\S+/gm)!
+    expect(allReleases, 'add the release to `releaseCommits`').to.include.members(released)
+  })
+})
+
 describe('the check of a released page', () => {
+  it('accepts an upgrade step only from a section that is newer than the release', () => {
+    const changelog = `# Changelog\nIntroduction\n## Unreleased\n- Rename\n  it.\n## ${lastRelease}\n- Remove it.\n`
+    const steps = ['Rename it', 'Remove it', 'Introduction', 'Keep it', ' ']
+    const exceptions = steps.map((upgradeStep) => ({ file: 'a.md', replace: 'a', with: 'b', upgradeStep }))
+    expect(withoutUpgradeStep(exceptions, changelog)).to.deep.equal(exceptions.slice(1))
+  })
+
   it('ignores changes to prose, but not to code, output or saved files', () => {
     const page = 'Prose\n```sh\necho one\n```\n```text output\ntwo\n```\n```text\n# input.csv\nthree\n```\n'
     const matters = (word: string) => programOf(page.replace(word, 'other\nwords')) !== programOf(page)
@@ -92,7 +115,7 @@ describe('the check of a released page', () => {
   it('fails for a missing exception and for an unnecessary one', async () => {
     const outcomeOf = (...words: string[]) =>
       checkWith(
-        words.map((replace) => ({ file: 'a.md', replace, with: '', reason: '' })),
+        words.map((replace) => ({ file: 'a.md', replace, with: '', upgradeStep: '' })),
         async (exceptions) => {
           if (amended('a.md', 'good bad', exceptions).includes('bad')) throw new Error('failed')
         },

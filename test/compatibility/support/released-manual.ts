@@ -1,7 +1,7 @@
 /** Reads the manual of the last release from git, finds the examples that have changed, and applies exceptions. */
 import { spawnSync } from 'node:child_process'
 import { codeBlocksOf, isProgram } from '../../docs/support/code-blocks.js'
-import { root } from '../../docs/support/pages.js'
+import { read, root } from '../../docs/support/pages.js'
 import { lastRelease, releaseCommits } from '../../support/released-build.js'
 
 /** The change that a reader has to make to an example of the last release. */
@@ -10,7 +10,8 @@ export interface ExampleException {
   readonly file: string
   readonly replace: string
   readonly with: string
-  readonly reason: string
+  /** A phrase from the upgrade step that the changelog gives for this change. */
+  readonly upgradeStep: string
   /** The example would wait forever without it, so that is not tried. */
   readonly hangsWithout?: boolean
 }
@@ -29,10 +30,14 @@ function outputOf(...args: string[]): string {
 /** Returns the text of each file of the release that contains a pattern, by its path. Throws if there is none. */
 export function releasedTexts(pattern: string, ...pathspecs: string[]): Map<string, string> {
   if (!isAvailable) return new Map()
-  const names = outputOf('grep', '-lE', pattern, commit, '--', ...pathspecs)
-    .trim()
-    .split('\n')
-  return new Map(names.map((name) => [name.slice(commit.length + 1), outputOf('show', name)]))
+  const linesOf = (...args: string[]) =>
+    outputOf(...args, commit, '--', ...pathspecs)
+      .split('\n')
+      .slice(0, -1)
+  // Reading the unchanged files from the checkout saves hundreds of processes.
+  const changed = new Set(linesOf('diff', '--name-only', '--no-renames'))
+  const paths = linesOf('grep', '-lE', pattern).map((name) => name.slice(commit.length + 1))
+  return new Map(paths.map((path) => [path, changed.has(path) ? outputOf('show', `${commit}:${path}`) : read(path)]))
 }
 
 /** Everything in a page that decides the outcome of running it. */
@@ -47,6 +52,15 @@ export function amended(file: string, text: string, exceptions: readonly Example
   return exceptions.reduce(
     (result, each) => (each.file === file ? result.replaceAll(each.replace, () => each.with) : result),
     text,
+  )
+}
+
+/** Returns the exceptions whose upgrade step is not in a section of the changelog that is newer than the last release. */
+export function withoutUpgradeStep(exceptions: readonly ExampleException[], changelog: string): ExampleException[] {
+  const inOneLine = (text: string) => text.trim().replace(/\s+/g, ' ')
+  const newer = inOneLine(changelog.slice(changelog.indexOf('\n## '), changelog.indexOf(`\n## ${lastRelease}\n`)))
+  return exceptions.filter(
+    ({ upgradeStep }) => inOneLine(upgradeStep) === '' || !newer.includes(inOneLine(upgradeStep)),
   )
 }
 
