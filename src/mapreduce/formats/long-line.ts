@@ -1,7 +1,7 @@
 /**
  * A line that no split can hold is replaced by a placeholder, which its task reports as a bad record.
  *
- * Invariant: a placeholder is an entry at offset 0 that starts like a corrupt gzip file, so no valid input looks like one.
+ * Invariant: a placeholder is an entry at offset 0 that starts like a corrupt gzip file, which no valid input does.
  */
 import { Buffer } from 'node:buffer'
 import { limits } from '../api/limits.js'
