@@ -74,7 +74,8 @@ async function makeAll(): Promise<void> {
         if (shutdown === 'killed') child.kill('SIGKILL')
         await ended
         for (const name of await readdir(directory, { recursive: true }))
-          if (name.endsWith('LOG') || name.endsWith('LOG.old')) await rm(join(directory, name))
+          if (name.endsWith('LOG') || name.endsWith('LOG.old') || name.endsWith('quorate-ballast'))
+            await rm(join(directory, name))
         await writeFile(join(target, `${kind}-${shutdown}.folder`), await packDirectory(directory))
         await writeFile(join(target, `${kind}-${shutdown}.json`), `${JSON.stringify(content, null, 1)}\n`)
       } finally {

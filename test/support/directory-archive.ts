@@ -4,7 +4,7 @@
  */
 import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { dirname, join, sep } from 'node:path'
-import { brotliCompressSync, brotliDecompressSync } from 'node:zlib'
+import { brotliCompressSync, brotliDecompressSync, constants } from 'node:zlib'
 
 /** Archives all files by their relative paths. Empty directories are omitted. */
 export async function packDirectory(directory: string): Promise<Buffer> {
@@ -14,7 +14,9 @@ export async function packDirectory(directory: string): Promise<Buffer> {
     if (entry.isFile())
       files[path.slice(directory.length + 1).replaceAll(sep, '/')] = (await readFile(path)).toString('latin1')
   }
-  return brotliCompressSync(JSON.stringify(files))
+  // The default quality takes many times as long, and saves little.
+  const params = { [constants.BROTLI_PARAM_QUALITY]: 9, [constants.BROTLI_PARAM_LGWIN]: 24 }
+  return brotliCompressSync(JSON.stringify(files), { params })
 }
 
 export async function unpackDirectory(archive: Uint8Array, directory: string): Promise<void> {

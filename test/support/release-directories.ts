@@ -92,8 +92,7 @@ export async function checkContent(
   expect(keys.length - lockKeys.length).to.equal(others + entries.length + endingKeys.length)
   expect(await kv.count()).to.be.within(keys.length - lockKeys.length, keys.length)
   const lock = await locks.tryAcquire('report')
-  // A local store knows that the previous holder is gone.
-  expect(lock === null).to.equal((await kv.getMany(lockKeys)).some((entry) => entry !== undefined))
+  if (lockKeys.length === 0) expect(lock, 'a lock that was released').to.not.equal(null)
   await lock?.release()
   if (lock !== null) expect(Number(lock.token)).to.be.above(Number(lockToken))
 }

@@ -1,0 +1,77 @@
+/**
+ * Tests that a cluster of any release starts with this build after a full stop, whatever protocol version its stored
+ * map has, and that one surviving directory can be recovered.
+ */
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { protocol } from '../../src/base/protocol.js'
+import { type Node, openNode, recoverFromQuorumLoss } from '../../src/index.js'
+import { MemoryNetwork } from '../../src/transport/memory.js'
+import { until } from '../support/conditions.js'
+import { withTempDirectory } from '../support/directories.js'
+import { checkContent, unpackRelease } from '../support/release-directories.js'
+import { allReleases, releaseCommits } from '../support/released-build.js'
+
+/** Calls `run` with a function that opens members in a directory, and closes them afterwards. */
+function withMembers(run: (directory: string, open: (id: string) => Promise<Node>) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (directory) => {
+    const network = new MemoryNetwork()
+    const opened: Promise<Node>[] = []
+    const open = (id: string) => {
+      opened.push(openNode({ location: join(directory, id), transport: network.transport(id), thread: false }))
+      return opened.at(-1)!
+    }
+    try {
+      await run(directory, open)
+    } finally {
+      await Promise.allSettled(opened.map(async (node) => (await node).close()))
+    }
+  })
+}
+
+/** The snapshot needs a later protocol version than most releases have stored. */
+async function checkUpgraded(node: Node): Promise<void> {
+  const versionOf = async () => (await node.clusterStatus()).protocolVersion
+  await until(async () => (await versionOf()) === protocol.latest, 'the latest protocol version')
+  await node.kv.put('key 0', 'upgraded')
+  await using snapshot = await node.kv.snapshot()
+  expect(Buffer.from((await snapshot.get('key 0'))!.value).toString()).to.equal('upgraded')
+}
+
+for (const release of allReleases)
+  describe(`a stopped cluster of ${release}`, () => {
+    const commit = releaseCommits[release]
+
+    it('starts with all three members, and reaches the latest protocol version', () =>
+      withMembers(async (directory, open) => {
+        const content = await unpackRelease('cluster-closed', directory, commit)
+        const [a] = await Promise.all(['a', 'b', 'c'].map(open))
+        await checkContent(a!, content)
+        await checkUpgraded(a!)
+      }))
+
+    it('serves reads and writes with one member missing, which can return later', () =>
+      withMembers(async (directory, open) => {
+        const content = await unpackRelease('cluster-killed', directory, commit)
+        const [b] = await Promise.all(['b', 'c'].map(open))
+        await checkContent(b!, content)
+        await b!.kv.put('written without a', 'value')
+        const a = await open('a')
+        await checkContent(a, content, 1)
+        await checkUpgraded(a)
+      }))
+
+    it('is recovered from one surviving directory', () =>
+      withMembers(async (directory, open) => {
+        const { entries, deletedKeys } = await unpackRelease('cluster-closed', directory, commit)
+        const { missing } = await recoverFromQuorumLoss({ location: join(directory, 'b') })
+        expect(missing).to.deep.equal([])
+        const node = await open('b')
+        const found = await node.kv.getMany([...entries.map(({ key }) => key), ...deletedKeys])
+        expect(found.map((entry) => entry && [Buffer.from(entry.value).toString(), entry.version])).to.deep.equal([
+          ...entries.map(({ value, version }) => [value, version]),
+          ...deletedKeys.map(() => undefined),
+        ])
+        await checkUpgraded(node)
+      }))
+  })
