@@ -7,10 +7,10 @@ import { withTempDirectory } from '../support/directories.js'
 
 describe('the listing of the public API', () => {
   it('is up to date', () => {
-    const [committed, current] = [readFileSync(apiListingFile, 'utf8'), apiListing()]
     const advice =
       'The public API has changed. Run `npm run docs`, and review and commit test/compatibility/public-api.txt'
-    if (committed !== current) expect.fail(committed, current, advice)
+    // Mocha would show a diff of only the first few kilobytes.
+    expect(readFileSync(apiListingFile, 'utf8') === apiListing(), advice).to.equal(true)
   })
 
   /** Lists a package whose entry point is `index`, without the header. */
