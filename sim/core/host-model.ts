@@ -6,7 +6,7 @@ export type CoreLimits = Pick<
   | 'electionTimeoutMs'
   | 'heartbeatIntervalMs'
   | 'quiesceAfterHeartbeats'
-  | 'mayWaivePromise'
+  | 'waivesPromise'
   | 'maxInflightBytes'
   | 'maxAppendBytes'
   | 'maxTailBytes'

@@ -154,7 +154,7 @@ export function generatePlan(seed: number): SimulationPlan {
 }
 
 function withWaivers(plan: SimulationPlan): SimulationPlan {
-  return { ...plan, host: { ...plan.host, limits: { ...plan.host.limits, mayWaivePromise: () => true } } }
+  return { ...plan, host: { ...plan.host, limits: { ...plan.host.limits, waivesPromise: true } } }
 }
 
 /**

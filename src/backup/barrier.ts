@@ -24,7 +24,6 @@
 
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import { transactionProtocolVersion } from '../base/protocol.js'
 import { isTransient, jitter } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
@@ -66,7 +65,7 @@ export async function openBackupParts(options: BarrierOptions, signal: AbortSign
     try {
       for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal))
         parts.push(new RemoteBackupPart({ ...options, ...barrier }))
-      if (options.router.protocolVersion >= transactionProtocolVersion) await settleTransactions(parts, signal)
+      await settleTransactions(parts, signal)
       for (const part of parts) await part.open(signal)
       await Promise.all(parts.map((part) => part.verified(signal)))
       return parts

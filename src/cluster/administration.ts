@@ -453,7 +453,7 @@ export class Administration {
     for (const outcome of await askNodes(this.#options, nodes, { ...loadQuery, ...options })) {
       if (outcome.failure !== undefined) ignoreTransient(outcome.error)
       for (const [group, , shards] of outcome.response ?? [])
-        for (const [shard, , bytes, keys] of shards) if (keys !== undefined) sizes.set(shard, { group, keys, bytes })
+        for (const [shard, , bytes, keys] of shards) sizes.set(shard, { group, keys, bytes })
     }
     return sizes
   }
@@ -566,8 +566,7 @@ export class Administration {
    * timeout. A timeout or abort does not stop a rebuild that has started.
    *
    * @throws InvalidArgumentError if one of `groups` does not exist.
-   * @throws RefusedError `WRONG_PROTOCOL` while a node runs a release without checks, or `NOT_ALLOWED` on a client with
-   * restricted permissions.
+   * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`.
    * @example
    * const { outcome, groups } = await node.cluster.check({ onProgress: ({ fraction }) => console.log(fraction) })

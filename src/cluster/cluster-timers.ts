@@ -12,7 +12,6 @@
 
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { waiverProtocolVersion } from '../base/protocol.js'
 import type { Timers } from '../base/timers.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
@@ -33,10 +32,6 @@ export class ClusterTimers implements Timers {
 
   get heartbeatIntervalMs(): number {
     return this.#current.heartbeatIntervalMs
-  }
-
-  get mayWaivePromise(): boolean {
-    return this.#router.protocolVersion >= waiverProtocolVersion
   }
 
   /** Adopts the timers of a map that replaces the assumed one. Call it only while the node has no replica. */

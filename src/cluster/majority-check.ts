@@ -96,9 +96,7 @@ export function groupsAtRisk(
       const health = responses.get(id)
       if (health === undefined || health.isClosed) return false
       if (health.groups.some((each) => each.group === group && each.isStopped)) return false
-      if (health.failure === null || health.failureScope === 'replica') return true
-      // Nodes of 0.1.0 name no scope, and keep reporting the failure of a replica that has long been replaced.
-      return health.failureScope === undefined && leader?.voters.includes(id) === true
+      return health.failure === null || health.failureScope === 'replica'
     }
     const remaining = after.groups.find(({ id }) => id === group)?.members ?? []
     const short = [voters, remaining].find((nodes) => 2 * nodes.filter(isReachable).length <= nodes.length)

@@ -17,6 +17,7 @@ import { checkMemberVersion, protocol } from '../base/protocol.js'
 import { pollUntil } from '../base/retry.js'
 import type { Timers } from '../base/timers.js'
 import type { KvClient } from '../shard/client/kv-client.js'
+import { withVersionAtLeast } from '../shard/map/cluster-map.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'
 import type { Bootstrapper } from './bootstrap/bootstrapper.js'
@@ -121,7 +122,7 @@ export class Membership {
     messenger.handle('describe', (_from, request) => {
       checkBootstrapped()
       checkDescribeRequest(request)
-      return encodeClusterMap(router.map)
+      return encodeClusterMap(withVersionAtLeast(router.map))
     })
     messenger.handle('introduce', ({ nodeId, address, identity }, request) => {
       checkBootstrapped()

@@ -1,7 +1,7 @@
 /**
  * The query for a node's status, and the part of the response on which decisions about membership are based.
  *
- * Invariant: only fields that every release sends are required. Unknown fields are passed through.
+ * Invariant: unknown fields are passed through.
  */
 import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { CorruptionError } from '../base/errors.js'

@@ -129,16 +129,14 @@ function obstacleOf(
     const faults = members.flatMap((id) => faultOfNode(id, survey) ?? [])
     return ['no leader responds', ...faults].join(', and ')
   }
-  const { voters, learners, silent, isChanging } = leader
+  const { voters, learners, isChanging } = leader
   if (isChanging) return 'the members are changing'
   const others = voters.filter((id) => id !== nodeId)
   const working = others.filter((id) => faultOfVoter(id, leader, survey) === null)
   const faults = [...others.flatMap((id) => faultOfVoter(id, leader, survey) ?? []), ...faultsOfLinks(working, survey)]
   // A learner may become a voter at any moment, but only if it works.
   const lost = faults.length + Number([...voters, ...learners, ...members].includes(nodeId))
-  // Leaders up to 0.3.0 do not report a change, and list a voter that is joining as a learner too.
-  const established = voters.filter((id) => !learners.includes(id) || silent.includes(id))
-  const size = Math.min(established.length, members.length)
+  const size = Math.min(voters.length, members.length)
   if (2 * lost < size) {
     const isFull = (id: NodeId) => survey.responses.get(id)?.diskSpace?.state === 'full'
     const full = working.filter(isFull)

@@ -14,7 +14,7 @@ import { Reader, Writer } from '../base/codec.js'
 import type { NodeId } from '../base/node-id.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
-import { isWritable, probeQuery } from '../engine/disk-watch.js'
+import { probeQuery } from '../engine/disk-watch.js'
 import type { ClusterNode } from '../shard/map/cluster-map.js'
 import { askNode, checkAddressee, type NodeContext, permittedResponse } from '../transport/rpc/node-context.js'
 import { type PeerStatus, statusQuery } from './peer-status.js'
@@ -93,9 +93,7 @@ export async function surveyNodes(
       if (status === undefined) continue
       if (probesLinks) for (const peer of peersOf(status)) inBackground(probe(id, peer))
       if (hasWritten) continue
-      const outcome = await askNode(context, target, { ...probeQuery, signal: polling.signal })
-      permittedResponse(outcome)
-      hasWritten = isWritable(outcome)
+      hasWritten = permittedResponse(await askNode(context, target, { ...probeQuery, signal: polling.signal })) === true
       record(id, status, hasWritten)
     }
   }
@@ -119,20 +117,14 @@ function linkKey(one: NodeId, other: NodeId): string {
   return JSON.stringify([one, other].sort())
 }
 
-/** Releases up to 0.3.0 cannot be asked, so a link between two of them is trusted. */
-async function probeLink(context: NodeContext, one: NodeId, other: NodeId): Promise<boolean> {
-  return (await askToReach(context, one, other)) ?? (await askToReach(context, other, one)) ?? true
-}
-
-/** Resolves to undefined if `from` responds that it lacks the method. */
-async function askToReach(context: NodeContext, from: NodeId, to: NodeId): Promise<boolean | undefined> {
-  const { response, failure } = await askNode(context, from, {
+async function probeLink(context: NodeContext, from: NodeId, to: NodeId): Promise<boolean> {
+  const { response } = await askNode(context, from, {
     method: linkMethod,
     payload: new Writer(80).text(from).text(to).finish(),
     timeoutMs: pollTimeoutMs,
     decode: (reply) => new Reader(reply).u8() === 1,
   })
-  return failure === 'unsupported' ? undefined : response === true
+  return response === true
 }
 
 export function serveLinkProbes(context: NodeContext): void {
@@ -140,6 +132,6 @@ export function serveLinkProbes(context: NodeContext): void {
     const reader = new Reader(payload)
     checkAddressee(context, reader.text())
     const to = reader.text()
-    return Uint8Array.of(Number(to === context.nodeId || (await askToReach(context, to, to)) !== false))
+    return Uint8Array.of(Number(to === context.nodeId || (await probeLink(context, to, to))))
   })
 }

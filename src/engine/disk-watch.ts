@@ -15,7 +15,7 @@ import { storageFailure } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { Timers } from '../base/timers.js'
-import { askNodes, type NodeContext, type Query, type QueryOutcome } from '../transport/rpc/node-context.js'
+import { askNodes, type NodeContext, type Query } from '../transport/rpc/node-context.js'
 import type { Host } from './host.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 
@@ -43,18 +43,13 @@ export const probeQuery = {
   decode: (reply) => new Reader(reply).u8() === 1,
 } satisfies Query<boolean>
 
-/** Releases up to 0.3.0 cannot be asked, and are trusted. */
-export function isWritable({ response, failure }: QueryOutcome<boolean>): boolean {
-  return response ?? failure === 'unsupported'
-}
-
 /** Resolves to those of the nodes that complete a write now. */
 export async function writableNodes(
   context: Pick<NodeContext, 'messenger' | 'router'>,
   nodes: readonly NodeId[],
 ): Promise<Set<NodeId>> {
   const outcomes = await askNodes(context, nodes, probeQuery)
-  return new Set(outcomes.filter(isWritable).map(({ node }) => node))
+  return new Set(outcomes.filter(({ response }) => response).map(({ node }) => node))
 }
 
 export class DiskWatch {

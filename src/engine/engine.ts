@@ -53,8 +53,6 @@ export interface EngineOptions extends NodeContext {
   readonly initialRestore?: () => InitialRestore | undefined
   /** Returns the shards that a group had before any move. */
   readonly initialShardsOf?: (group: number) => readonly number[]
-  /** Whether the cluster's protocol version permits expiries in the history. */
-  readonly recordsExpiry?: () => boolean
 }
 
 export class Engine {
@@ -174,7 +172,6 @@ export class Engine {
       repairs: this.repairs,
       limits: tuning,
       initialShardsOf: options.initialShardsOf,
-      recordsExpiry: options.recordsExpiry,
       onFailure: onStorageFailure,
     })
   }

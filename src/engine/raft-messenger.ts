@@ -88,13 +88,12 @@ export class RaftMessenger {
     addresses.recordContact(nodeId, address)
     const isAbstaining = nowMs < (this.#options.stamps.abstainsUntilMs ?? nowMs)
     const reader = new Reader(body)
-    // 0.1.0 names no addressee.
     let addressee: number | undefined
     // Stamps alone come too rarely for their sender to be monitored.
     let isContact = body.length === 0
     if (isContact) this.#liveness.recordContact(nodeId, nowMs)
     while (reader.remaining > 0) {
-      // Releases up to 0.3.0 send no stamps, and those for another node are not examined.
+      // The stamps for another node are not examined.
       if (reader.skipIfNext(this.#ownHead)) {
         addressee = this.#ownAddressee
         if (this.#admit(nodeId, readExchange(reader))) continue
@@ -113,7 +112,7 @@ export class RaftMessenger {
       isContact = true
       // Drop a message that is addressed to an earlier incarnation: this replica never said what the sender assumes.
       if (replica === undefined || replica.stopped || replica.incarnation !== receiverIncarnation) continue
-      if (addressee !== undefined && addressee !== addresseeOf(replica.member)) continue
+      if (addressee !== addresseeOf(replica.member)) continue
       if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(nodeId)
       if (isAbstaining && isOfElection(message)) continue
       onMessage(replica, message, nowMs)

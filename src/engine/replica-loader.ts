@@ -35,7 +35,6 @@ export interface ReplicaLoaderOptions extends NodeContext {
   /** Its state database may be replaced while no replica is loaded. */
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
-  readonly recordsExpiry?: (() => boolean) | undefined
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits
@@ -96,7 +95,7 @@ export class ReplicaLoader {
     const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
     const machine = new KvMachine(store, {
       ...limits,
-      recordsExpiry: this.#options.recordsExpiry,
+      recordsExpiry: () => true,
       historyBytes: fitToVolume(limits.historyBytes, directory.volume),
       maxBacklogBytes: () => fitBacklog(backlogFactor * limits.historyBytes, directory.volume, this.#stores.size || 1),
     })
@@ -116,7 +115,7 @@ export class ReplicaLoader {
       quiesceAfterHeartbeats: 20,
       isSilent: (peer) => host.isSilent(nodeOf(peer)),
       isDiskBusy: (nowMs) => host.largeWrites.isBusy(nowMs),
-      mayWaivePromise: () => timers.mayWaivePromise === true,
+      waivesPromise: true,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,
       maxTailBytes: limits.maxTailBytes,

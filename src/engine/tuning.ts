@@ -86,8 +86,6 @@ export const defaultTuning: Required<EngineTuning> = {
 
 /** The timers that all replicas of a node use. They may change only while the node has no replica. */
 export interface EngineTimers extends Timers {
-  /** Whether every node understands heartbeats that waive the followers' promise. Default: false. */
-  readonly mayWaivePromise?: boolean
   /** Whether these members of a group all use the same timers as this node. */
   isSharedBy(members: readonly MemberId[]): boolean
 }

@@ -93,7 +93,6 @@ export interface ExtendedKV extends KV {
    * @throws UnavailableError `CONFLICT` if conflicts last until the timeout.
    * @throws OutcomeUnknownError if the call times out or is aborted after the commit was sent.
    * @throws ConditionFailedError `FENCED` if the fence does not hold.
-   * @throws RefusedError `WRONG_PROTOCOL` if some nodes run a release without transactions.
    *
    * @example
    * await kv.transaction(async (tx) => {
@@ -109,7 +108,6 @@ export interface ExtendedKV extends KV {
    *
    * @throws UnavailableError `TIMEOUT` if a group of the range has no leader, or `SNAPSHOT_LOST` if the snapshot with
    * the given `id` no longer exists.
-   * @throws RefusedError `WRONG_PROTOCOL` if some nodes run a release without snapshots.
    *
    * @example
    * await using snapshot = await kv.snapshot({ prefix: 'users/' })

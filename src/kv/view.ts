@@ -621,8 +621,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * With `onUnreadable`, a key that is overwritten with an unreadable value is delivered as a `delete`. For a copy in
    * memory, use `mirror`.
    *
-   * It throws like `watch`, except for CompactedError. A load rejects with RefusedError `WRONG_PROTOCOL` if some nodes
-   * run a release without snapshots.
+   * It throws like `watch`, except for CompactedError.
    *
    * @example
    * for await (const event of users.follow()) {

@@ -3,14 +3,12 @@
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { clientId } from '../base/node-id.js'
-import { checkClientVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
 import { describeCluster } from '../cluster/bootstrap/seeds.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
-import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { Router } from '../shard/router.js'
 import { serveStatus } from '../status/cluster-status.js'
 import { Notices, publishTo } from '../status/notices.js'
@@ -54,7 +52,6 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   try {
     await messenger.open()
     const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, options.clusterId)
-    checkClientVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
     const context = { nodeId, runtime, router, messenger }

@@ -42,14 +42,15 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => closeLocks(locks, client))
   const peers = () => router.currentNodes()
-  const placement = placementOf(base, () => health.status().state === 'founding')
+  const isBootstrapping = () => health.status().state === 'founding'
+  const placement = placementOf(base, isBootstrapping)
   const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
   closers.unshift(() => closeJobs(runner, runtime, tasks.temporaryFolder))
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health: Health = base.createHealth(() => runner.running())
   const whyWaiting = () => health.whyWaiting()
   const administration = { ...base, requestTimeoutMs, whyWaiting }
-  const checks = new RequestedChecks({ ...administration, state: base.checkState })
+  const checks = new RequestedChecks({ ...administration, isBootstrapping, state: base.checkState })
   closers.unshift(() => checks.close())
   const onWarning = (text: string) =>
     publishTo(options.logger)({ nodeId, level: 'warn', code: 'BACKUP_NOT_RECORDED', text, atMs: runtime.wallClockMs() })

@@ -15,7 +15,7 @@ import { UnavailableError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
-import { archiveProtocolVersion, checkMemberVersion } from '../base/protocol.js'
+import { checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
@@ -199,8 +199,6 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
     checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setProtocolVersion(protocolVersionOf(map))
-    if (directory.pendingAdmission()?.kind !== 'founding')
-      messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
     const router = new Router(map)
     const timers = new ClusterTimers(router, ownTimers)
     const context = { nodeId, runtime, messenger, router, directory, timers, onFailure, onNotice }
@@ -209,10 +207,12 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       tuning,
       onStatus,
       initialRestore: () => router.restore,
-      recordsExpiry: () => router.protocolVersion >= archiveProtocolVersion,
       initialShardsOf: (group) => router.ownership.shardsOf(group),
     })
     closers.unshift(() => engine.close())
+    // An open messenger sends no Raft messages without the cluster id, and must not before the clone guard holds them.
+    if (directory.pendingAdmission()?.kind !== 'founding')
+      messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
     if (!plan.needsNetwork) await messenger.open()
     const isNew = plan.stored === undefined
     const resources = { ...context, engine, host: engine.host, ownership: router.ownership, identity, isNew }

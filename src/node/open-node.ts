@@ -44,10 +44,10 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @throws RefusedError `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` if the data directory is not
  * this node's to use; `REMOVED` if it belongs to a removed node; `NO_DATA` if it is empty and neither `bootstrap` nor
- * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release; `NOT_EMPTY` if `bootstrap.restoreFrom` is set,
- * but the directory belongs to a cluster that was bootstrapped without it; `ID_IN_USE` if another process runs as
- * this node; `SECOND_CLUSTER` if the node has created a cluster although it is a member of another. The last two can
- * also become the node's `failure` after it has opened.
+ * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release, or is running a release that is too old;
+ * `NOT_EMPTY` if `bootstrap.restoreFrom` is set, but the directory belongs to a cluster that was bootstrapped without
+ * it; `ID_IN_USE` if another process runs as this node; `SECOND_CLUSTER` if the node has created a cluster although it
+ * is a member of another. The last two can also become the node's `failure` after it has opened.
  * @example
  * const transport = tcp({ listen: '127.0.0.1:7001' })
  * const node = await openNode({ id: 'a', location: './data', transport, bootstrap: true })

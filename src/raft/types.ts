@@ -396,8 +396,8 @@ export interface RaftOptions {
   readonly isSilent?: (peer: MemberId) => boolean
   /** Whether the disk is busy with a write that is expected to take long, and so has not stalled. Default: never. */
   readonly isDiskBusy?: (nowMs: number) => boolean
-  /** Whether all members understand a heartbeat that waives their promise (`lease.ts`). Default: never. */
-  readonly mayWaivePromise?: () => boolean
+  /** Whether heartbeats waive the followers' promise while no read uses the lease (`lease.ts`). Default: false. */
+  readonly waivesPromise?: boolean
   /** The maximum bytes of entries in flight to one follower. */
   readonly maxInflightBytes: number
   /** The maximum bytes of entries in one append request. A single larger entry is still sent, on its own. */

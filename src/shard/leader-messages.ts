@@ -8,7 +8,7 @@ import { CorruptionError } from '../base/errors.js'
 /**
  * `move` executes one step of a shard move. `inspect` makes the leader check the map for moves at once, and report the
  * state of a shard. `pending` asks whether the leader is still executing a step. `claim` comes from the replica that
- * drives a move. Releases up to 0.3.0 lack these two.
+ * drives a move.
  */
 export const LeaderMethod = {
   hold: 'backup-hold',

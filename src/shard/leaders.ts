@@ -85,7 +85,7 @@ class LeaderCall {
   readonly #startedMs: number
   readonly #skipUntilMs = new Map<NodeId, number>()
   /** Undefined once a node has turned out not to support it. */
-  #check: ProgressCheck | undefined
+  readonly #check: ProgressCheck | undefined
   #progressAtMs: number
   #result: LeaderResult | undefined
   /** Ends the wait for the current message. */
@@ -159,8 +159,8 @@ class LeaderCall {
         this.#wake = () => resolve('')
         const onTimer = () => {
           const silentMs = runtime.nowMs() - Math.max(sentMs, this.#progressAtMs)
-          if (this.#request.progress && silentMs < this.#resendAfterMs && this.#remainingMs > 0) {
-            if (this.#check) inBackground(this.#askProgress(node, this.#check))
+          if (this.#check && silentMs < this.#resendAfterMs && this.#remainingMs > 0) {
+            inBackground(this.#askProgress(node, this.#check))
             cancel = runtime.schedule(stepMs, onTimer)
             return
           }
@@ -183,7 +183,7 @@ class LeaderCall {
       const response = await this.#askProgress(node, this.#check)
       if (response?.isLeader === false) return response.leader
       const isUnderWay = response?.isDone === false || this.#progressAtMs > askedMs
-      if (this.#check && (response === undefined || isUnderWay)) return ''
+      if (response === undefined || isUnderWay) return ''
     }
     const options = progress
       ? { signal, timeoutMs: progress.maxTotalMs, onProgress: () => this.#recordProgress() }
@@ -199,14 +199,12 @@ class LeaderCall {
   async #askProgress(node: NodeId, { method, entry }: ProgressCheck): Promise<LeaderResponse | undefined> {
     const { group, timeoutMs } = this.#request
     const query = { method, payload: encodeLeaderRequest(group, entry), decode: decodeLeaderResponse, timeoutMs }
-    const { response, failure } = await askNode(this.#context, node, query)
-    if (failure === 'unsupported') this.#check = undefined
+    const { response } = await askNode(this.#context, node, query)
     if (response?.isLeader && !response.isDone) this.#recordProgress()
     return response
   }
 
   #recordProgress(): void {
-    // Without the check, chunks may be arriving at one follower after another, which is no progress.
-    if (this.#check) this.#progressAtMs = this.#context.runtime.nowMs()
+    this.#progressAtMs = this.#context.runtime.nowMs()
   }
 }

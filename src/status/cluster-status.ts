@@ -4,7 +4,7 @@
  * Invariants:
  * 1. The call always returns within its timeout. A node that does not respond is reported in the result.
  * 2. A node that refuses the caller for lack of permission is never reported as unresponsive.
- * 3. Whatever the cluster map shows is taken from the map, because nodes of 0.1.0 do not report it.
+ * 3. Whatever the cluster map shows is taken from the map, because it is known also of nodes that do not respond.
  */
 
 import type { ArchiveStatus } from '../base/archive-types.js'
@@ -32,11 +32,9 @@ import {
   shortageOf,
 } from './findings.js'
 import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
-import { inferRelease } from './releases.js'
 import { votersByGroup, type ZoneEntry, zonesOf, zoneWarnings } from './zones.js'
 
 const defaultTimeoutMs = 2000
-const earlierRelease = 'it runs an earlier release'
 
 /** A node's status as it is sent over the network, with `failure` as a message instead of an error. */
 export type NodeReport = Omit<MeasuredStatus, 'failure'> & { readonly failure: string | null }
@@ -210,12 +208,9 @@ async function queryNode(
   { timeoutMs = defaultTimeoutMs, signal }: WaitOptions,
 ): Promise<NodeEntry> {
   const outcome = await askNode(source, { id, address }, { ...statusQuery, timeoutMs, signal })
-  if (outcome.failure === undefined) {
-    // The fields beyond those of PeerStatus are only displayed.
-    const report = outcome.response as NodeReport
-    return { id, address, status: { ...report, ...inferRelease(report) } }
-  }
-  const silence = outcome.failure === 'unsupported' ? earlierRelease : messageOf(outcome.error)
+  // The fields beyond those of PeerStatus are only displayed.
+  if (outcome.failure === undefined) return { id, address, status: outcome.response as NodeReport }
+  const silence = messageOf(outcome.error)
   return { id, address, status: null, silence, ...(outcome.failure === 'forbidden' && { isForbidden: true }) }
 }
 
@@ -259,7 +254,7 @@ function healthOfGroup(
   // The leader's view can be seconds old. It is all there is for a node that cannot be asked, such as a removed one.
   const responds = (voter: NodeId): boolean => {
     const entry = nodes.find(({ id }) => id === voter)
-    const isUnknown = entry === undefined || entry.isForbidden || entry.silence === earlierRelease
+    const isUnknown = entry === undefined || entry.isForbidden
     if (entry?.status?.catchingUp?.includes(group)) return false
     // The new replica of a node that lost its disk knows no voters yet, while the leader still counts the old one.
     return (

@@ -5,8 +5,8 @@
  * Invariants:
  * 1. While all is well, a poll is a single request, however large the cluster is. The groups take turns.
  * 2. A poll asks each node at most once, and polls do not overlap.
- * 3. A group counts as leaderless only if none of its members reports a leader. A member of 0.1.0 cannot
- *    be asked, and its groups are assumed to be serving. So is a group that responds only through a relay.
+ * 3. A group counts as leaderless only if none of its members reports a leader. A group that responds only through a
+ *    relay is assumed to be serving.
  */
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
@@ -38,8 +38,8 @@ export interface RemoteGroupsOptions extends ClusterContext {
   readonly hasJoined: () => boolean
 }
 
-/** A node's response, as the health by group. `unsupported` comes from a node of 0.1.0. */
-type Response = ReadonlyMap<number, number> | 'unsupported' | 'silent' | 'relayed'
+/** A node's response, as the health by group. */
+type Response = ReadonlyMap<number, number> | 'silent' | 'relayed'
 
 /** Responds to polls with the health of the groups whose replicas on this node know a leader. */
 export function serveGroupHealth({ messenger, engine }: MemberContext): void {
@@ -137,8 +137,7 @@ export class RemoteGroups {
       return typeof response === 'string' ? undefined : response.get(group)
     })
     const isOnlyRelayed = seen.includes('relayed') && seen.every((response) => typeof response === 'string')
-    const isAssumedServing = isOnlyRelayed || seen.includes('unsupported')
-    const health = reported ?? (isAssumedServing ? GroupHealth.serving : GroupHealth.leaderless)
+    const health = reported ?? (isOnlyRelayed ? GroupHealth.serving : GroupHealth.leaderless)
     if (health === GroupHealth.serving) this.#unhealthy.delete(group)
     else this.#unhealthy.set(group, health)
     return health === GroupHealth.serving
@@ -150,10 +149,8 @@ export class RemoteGroups {
     if (this.#isRelayed(node)) return 'relayed'
     // The search for a relay starts early, so that it has ended when the request times out.
     const cancel = runtime.schedule(nextMemberMs, () => links.check(node, false))
-    const { response, failure } = await askNode(this.#options, node, healthQuery).finally(cancel)
-    if (failure === 'silent') return this.#isRelayed(node) ? 'relayed' : 'silent'
-    // A node of 0.1.0 refuses a restricted client before it looks the method up.
-    return response ?? 'unsupported'
+    const { response } = await askNode(this.#options, node, healthQuery).finally(cancel)
+    return response ?? (this.#isRelayed(node) ? 'relayed' : 'silent')
   }
 
   close(): void {

@@ -4,7 +4,6 @@
  * Invariant: a group is judged by its actual voters, because the cluster map is ahead of them while replicas move.
  */
 import type { NodeId } from '../base/node-id.js'
-import { firstProtocolVersion, zoneProtocolVersion } from '../base/protocol.js'
 import { nameGroups, type PeerReplica } from '../cluster/peer-status.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 
@@ -74,8 +73,6 @@ function eligibleNodes({ nodes }: ClusterMap): ClusterMap['nodes'] {
 function remedyOf(map: ClusterMap): string {
   const perZone = Math.floor((map.replicas - 1) / 2)
   if (perZone === 0) return 'surviving it takes at least three replicas'
-  if ((map.protocolVersion ?? firstProtocolVersion) < zoneProtocolVersion)
-    return 'replicas are spread once every member is upgraded or removed'
   const slots = new Map<string, number>()
   for (const { zone } of eligibleNodes(map))
     if (zone !== undefined) slots.set(zone, Math.min(perZone, (slots.get(zone) ?? 0) + 1))

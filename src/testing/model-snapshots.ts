@@ -59,7 +59,6 @@ export function modelSnapshots({ store, network, call, scan, count }: ModelSnaps
     }
   }
   return {
-    isSupported: true,
     take: (range, withCursor, options) =>
       call(options, () => {
         const id = toLatin1(network.randomBytes(16))

@@ -1,11 +1,11 @@
 /** Tests that Raft messages reach only the node for which they are meant, when several nodes share an address. */
 import { expect } from 'chai'
-import { Reader, Writer } from '../../src/base/codec.js'
+import { Writer } from '../../src/base/codec.js'
 import { NodeAddresses } from '../../src/engine/node-addresses.js'
 import { emptyStamp } from '../../src/engine/old-copies/stamps.js'
 import { RaftMessenger } from '../../src/engine/raft-messenger.js'
 import type { Replica } from '../../src/engine/replica.js'
-import { decodeMessage, encodeMessage } from '../../src/raft/message-codec.js'
+import { encodeMessage } from '../../src/raft/message-codec.js'
 import type { Message } from '../../src/raft/types.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import type { MessageHandler, MessengerFace } from '../../src/transport/rpc/messenger.js'
@@ -68,21 +68,11 @@ describe('the addressee of Raft messages', () => {
     expect(b.admitted).to.have.length(2)
   })
 
-  it('is not required, because earlier releases do not send it', () => {
+  it('is required', () => {
     const bundle = new Writer(64).varint(1).varint(0).varint(0)
     encodeMessage(bundle, heartbeat('b', 7))
     const b = nodeWith('b')
     b.receive(bundle.view())
-    expect(b.terms).to.deep.equal([7])
-  })
-
-  it('looks to earlier releases like a message for a group that does not exist', () => {
-    const reader = new Reader(nodeWith('a').bundleOf(heartbeat('b', 1)))
-    const groups: number[] = []
-    while (reader.remaining > 0) {
-      groups.push([reader.varint(), reader.varint(), reader.varint()][0]!)
-      decodeMessage(reader, 'a', 'b')
-    }
-    expect(groups).to.deep.equal([0xffff, 1])
+    expect(b.terms).to.deep.equal([])
   })
 })

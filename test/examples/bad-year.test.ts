@@ -13,6 +13,7 @@ import { type ClusterStatus, type Node, openLocal, openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { openShop } from '../../examples/shop/shop.js'
 import { ordersView } from '../../examples/shop/views.js'
+import { protocol } from '../../src/base/protocol.js'
 import { start } from '../command/support.js'
 import { collect } from '../integration/transactions/support.js'
 import { endOf } from '../support/child.js'
@@ -124,7 +125,6 @@ describe('a bad year of the example shop', function () {
 
   /** upgrading.md */
   async function upgrade(): Promise<void> {
-    const before = await client.clusterStatus()
     await quorate('backup', 'before-upgrade', '--seeds', seeds().join())
     variables = { QUORATE_BOOTSTRAP: members(), QUORATE_ARCHIVE: archive() }
     for (const machine of machines) {
@@ -133,7 +133,7 @@ describe('a bad year of the example shop', function () {
       await machine.start(variables)
       await expectService()
     }
-    await waitForStatus(({ protocolVersion }) => protocolVersion! > before.protocolVersion!)
+    await waitForStatus(({ protocolVersion }) => protocolVersion === protocol.latest)
     variables['QUORATE_CLUSTER_ID'] = client.status().clusterId!
     await waitUntilHealthy()
   }

@@ -1,16 +1,16 @@
-/** Tests clones and a missing volume with `quorate serve` and a secret, beside members of this release and of 0.3.0. */
+/** Tests clones and a missing volume with `quorate serve` and a secret. */
 import type { ChildProcess } from 'node:child_process'
 import { createWriteStream } from 'node:fs'
 import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
-import type { MemberOptions, Node } from '../../src/index.js'
+import { type MemberOptions, type Node, openNode } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
 import { main } from '../command/support.js'
 import { endOf, killChild, spawnChild, watchOutput } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { type Build, currentBuild, releaseCommits, releasedBuild } from '../support/released-build.js'
 
 const secret = 'the secret of the identity tests'
 
@@ -55,7 +55,7 @@ class Site {
   }
 
   /** Opens a member in this process, with `name` as its directory and its default id. */
-  async open({ openNode, tcp }: Build, name: string, listen: string, options: Partial<MemberOptions>): Promise<Node> {
+  async open(name: string, listen: string, options: Partial<MemberOptions>): Promise<Node> {
     const own = { id: name, location: join(this.directory, name), requestTimeoutMs: 60_000 }
     const node = await openNode({ ...own, transport: tcp({ listen, secret }), ...options })
     this.#nodes.push(node)
@@ -63,9 +63,9 @@ class Site {
   }
 
   /** Lets `b` and `c` join `a`, closes `a`, and returns `b`. */
-  async grow(build: Build, a: string, b: string, c: string): Promise<Node> {
-    const first = await this.open(build, 'a', a, { bootstrap: true })
-    const others = [await this.open(build, 'b', b, { seeds: [a] }), await this.open(build, 'c', c, { seeds: [a] })]
+  async grow(a: string, b: string, c: string): Promise<Node> {
+    const first = await this.open('a', a, { bootstrap: true })
+    const others = [await this.open('b', b, { seeds: [a] }), await this.open('c', c, { seeds: [a] })]
     await first.kv.put('order', 'paid')
     await until(async () => (await first.clusterStatus()).groups.every(({ responding }) => responding?.length === 3))
     await first.close()
@@ -76,45 +76,42 @@ class Site {
 describe("a member's identity", function () {
   this.timeout(300_000)
 
-  for (const peers of ['this release', '0.3.0'] as const)
-    it(`survives a missing volume, a clone and a move, with peers of ${peers}`, async function () {
-      const build = peers === '0.3.0' ? await releasedBuild(this, releaseCommits[peers]) : currentBuild
-      await Site.run(async (site, a, b, c, elsewhere) => {
-        const peer = await site.grow(build, a, b, c)
-        const { clusterId } = peer.status()
-        const addressOfA = () => peer.cluster.nodes().find(({ id }) => id === 'a')!.address
-        const unmounted = `serve --bootstrap a=${a} --data unmounted`
-        await site.expectFailure(unmounted, /--cluster-id forbids.*NO_DATA/, { QUORATE_CLUSTER_ID: clusterId })
-        await site.expectFailure(unmounted, new RegExp(`--cluster-id ${clusterId} and --seeds.*SECOND_CLUSTER`))
-        await site.expectFailure(`${unmounted} --listen ${elsewhere}`, /SECOND_CLUSTER/)
+  it('survives a missing volume, a clone and a move', () =>
+    Site.run(async (site, a, b, c, elsewhere) => {
+      const peer = await site.grow(a, b, c)
+      const { clusterId } = peer.status()
+      const addressOfA = () => peer.cluster.nodes().find(({ id }) => id === 'a')!.address
+      const unmounted = `serve --bootstrap a=${a} --data unmounted`
+      await site.expectFailure(unmounted, /--cluster-id forbids.*NO_DATA/, { QUORATE_CLUSTER_ID: clusterId })
+      await site.expectFailure(unmounted, new RegExp(`--cluster-id ${clusterId} and --seeds.*SECOND_CLUSTER`))
+      await site.expectFailure(`${unmounted} --listen ${elsewhere}`, /SECOND_CLUSTER/)
 
-        await cp(join(site.directory, 'a'), join(site.directory, 'copy'), { recursive: true })
-        const original = await site.serve(`--bootstrap a=${a} --data a`)
-        await site.expectFailure(`serve --id a --data copy --listen ${elsewhere}`, /already running.*ID_IN_USE/)
-        expect(addressOfA()).to.equal(a)
+      await cp(join(site.directory, 'a'), join(site.directory, 'copy'), { recursive: true })
+      const original = await site.serve(`--bootstrap a=${a} --data a`)
+      await site.expectFailure(`serve --id a --data copy --listen ${elsewhere}`, /already running.*ID_IN_USE/)
+      expect(addressOfA()).to.equal(a)
 
-        await killChild(original)
-        const moved = await site.serve(`--bootstrap a=${elsewhere} --data a`)
-        await until(() => addressOfA() === elsewhere)
+      await killChild(original)
+      const moved = await site.serve(`--bootstrap a=${elsewhere} --data a`)
+      await until(() => addressOfA() === elsewhere)
 
-        await killChild(moved)
-        await site.serve(`--bootstrap a=${a} --data new --cluster-id ${clusterId} --seeds ${b}`)
-        const get = `get order --seeds ${a}`
-        expect((await endOf(site.command(get, { QUORATE_CLUSTER_ID: clusterId }))).out).to.include('paid')
-        await site.expectFailure(get, /but QUORATE_CLUSTER_ID is/, { QUORATE_CLUSTER_ID: '0123456789abcdef' })
-      })
-    })
+      await killChild(moved)
+      await site.serve(`--bootstrap a=${a} --data new --cluster-id ${clusterId} --seeds ${b}`)
+      const get = `get order --seeds ${a}`
+      expect((await endOf(site.command(get, { QUORATE_CLUSTER_ID: clusterId }))).out).to.include('paid')
+      await site.expectFailure(get, /but QUORATE_CLUSTER_ID is/, { QUORATE_CLUSTER_ID: '0123456789abcdef' })
+    }))
 
   it("does not stop a cluster that was restored under a member's id and address", () =>
     Site.run(async (site, a, b, c, elsewhere) => {
-      const peer = await site.grow(currentBuild, a, b, c)
+      const peer = await site.grow(a, b, c)
       const restoreFrom = join(site.directory, 'backup')
       await peer.cluster.backup(createWriteStream(restoreFrom))
-      const filled = await site.open(currentBuild, 'filled', elsewhere, { id: 'a', bootstrap: true })
+      const filled = await site.open('filled', elsewhere, { id: 'a', bootstrap: true })
       await filled.cluster.restore(restoreFrom)
       await filled.close()
       for (const [name, bootstrap] of Object.entries({ filled: true, restored: { restoreFrom } })) {
-        await using node = await site.open(currentBuild, name, a, { id: 'a', bootstrap })
+        await using node = await site.open(name, a, { id: 'a', bootstrap })
         await node.ready()
         let calls = 0
         node.on('refused', () => calls++)

@@ -76,14 +76,12 @@ describe('a leader', () => {
     return { isServed: reads.length > 0, heartbeat: only(sendNow, 'heartbeat')[0] }
   }
 
-  it('waives no promise unless all members support waivers', () => {
-    expect(beat(new Solo({ raft: { mayWaivePromise: () => false } }).leadAndReplicate())).to.not.have.property(
-      'isWaived',
-    )
+  it('waives no promise without the option', () => {
+    expect(beat(new Solo({ raft: { waivesPromise: false } }).leadAndReplicate())).to.not.have.property('isWaived')
   })
 
   it('waives the promise until a lease read comes, has no lease from such rounds, and waives it again after a pause', () => {
-    const leader = new Solo({ raft: { mayWaivePromise: () => true } }).leadAndReplicate()
+    const leader = new Solo({ raft: { waivesPromise: true } }).leadAndReplicate()
     const waived = beat(leader)
     const first = leaseRead(leader.replyToHeartbeat('n2', waived.round))
     expect([waived.isWaived, first.isServed, first.heartbeat!.isWaived]).to.deep.equal([true, false, undefined])

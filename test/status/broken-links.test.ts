@@ -74,7 +74,7 @@ describe('broken links in the status', () => {
       await untilEqual(async () => [(await client.clusterStatus()).warnings, nodes[1]!.status().warnings], [[], []])
     }))
 
-  it('warns of a link without a relay only if its target has reported, even with an earlier release', () => {
+  it('warns of a link without a relay only if its target has reported', () => {
     const member = (id: string) => ({ id, role: 'member', groups: [] }) as const
     const brokenLinks: BrokenLink[] = ['b', 'c'].map((node) => ({ node, relay: null }))
     expect(linkWarnings([{ ...member('a'), brokenLinks }, member('b')])).to.deep.equal([

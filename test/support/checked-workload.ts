@@ -26,8 +26,6 @@ export class SharedState {
   readonly doneJobs = new Set<string>()
   lockToken = -1
   isLocked = false
-  /** No workload starts another round until this has settled. */
-  resumed: Promise<unknown> = Promise.resolve()
 }
 
 export class CheckedWorkload {
@@ -94,10 +92,7 @@ export class CheckedWorkload {
   #repeat(name: string, call: (round: number) => Promise<void>): void {
     this.#rounds[name] = 0
     const loop = async () => {
-      for (; !this.#isStopping; this.#rounds[name]!++) {
-        await this.#shared.resumed
-        await call(this.#rounds[name]!)
-      }
+      for (; !this.#isStopping; this.#rounds[name]!++) await call(this.#rounds[name]!)
     }
     this.#loops.push(loop().catch((error: unknown) => void this.#failures.push(error)))
   }

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { type Runtime, systemRuntime } from '../../src/base/runtime.js'
 import { collectDigests, type GroupDigestRequest, type GroupDigests } from '../../src/cluster/check/replica-digests.js'
-import { digestProtocolVersion, type StateDigest } from '../../src/engine/corruption/digest-messages.js'
+import type { StateDigest } from '../../src/engine/corruption/digest-messages.js'
 import type { Node } from '../../src/index.js'
 import type { Router } from '../../src/shard/router.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
@@ -30,7 +30,7 @@ export class DigestCaller {
 
   /** By default it asks all nodes, at the on-demand rate, as part of a new check. */
   collect(group: number, request: Partial<GroupDigestRequest> = {}): Promise<GroupDigests> {
-    const router = { addressOf: (id: string) => this.#addresses.get(id), protocolVersion: digestProtocolVersion }
+    const router = { addressOf: (id: string) => this.#addresses.get(id) }
     return collectDigests(
       { nodeId: this.messenger.nodeId, messenger: this.messenger, runtime: this.#runtime, router: router as Router },
       {

@@ -7,8 +7,8 @@
  */
 import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
-import { mkdir, mkdtemp, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
-import { dirname, join } from 'node:path'
+import { mkdir, mkdtemp, readdir, rename, rm } from 'node:fs/promises'
+import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { promisify } from 'node:util'
 import * as index from '../../src/index.js'
@@ -47,11 +47,6 @@ export interface ReleasedBuild extends Build {
 /** Imports the build of a commit. The test is not run if the commit is unavailable, as in a shallow clone. */
 export async function releasedBuild(context: Mocha.Context, commit: string): Promise<ReleasedBuild> {
   await releasedFiles(context, commit, { paths: ['src', 'package.json'], prepare: transpile })
-  return loadRelease(commit)
-}
-
-/** Imports a build that is in the cache. */
-export async function loadRelease(commit: string): Promise<ReleasedBuild> {
   const load = (file: string) => import(pathToFileURL(join(cache, commit, 'dist/src', file)).href)
   const entryPoints = ['index.js', 'queue/index.js', 'transport/memory.js', 'transport/tcp.js']
   return Object.assign({ load }, ...(await Promise.all(entryPoints.map(load))))
@@ -90,15 +85,15 @@ export async function releasedFiles(context: Mocha.Context, commit: string, extr
 
 /** Compiles a subdirectory of an extract into its `dist`. */
 export async function transpile(directory: string, sources = 'src'): Promise<void> {
-  const { default: ts } = await import('typescript')
-  const compilerOptions = { target: ts.ScriptTarget.ES2023, module: ts.ModuleKind.ES2022, verbatimModuleSyntax: true }
-  for (const file of await readdir(join(directory, sources), { recursive: true })) {
-    if (!file.endsWith('.ts') || file.endsWith('.d.ts')) continue
-    const { outputText } = ts.transpileModule(await readFile(join(directory, sources, file), 'utf8'), {
-      compilerOptions,
-    })
-    const target = join(directory, 'dist', sources, file.replace(/\.ts$/, '.js'))
-    await mkdir(dirname(target), { recursive: true })
-    await writeFile(target, outputText)
-  }
+  const { build } = await import('esbuild')
+  const files = await readdir(join(directory, sources), { recursive: true })
+  await build({
+    entryPoints: files.filter((file) => /(?<!\.d)\.ts$/.test(file)).map((file) => join(directory, sources, file)),
+    outbase: directory,
+    outdir: join(directory, 'dist'),
+    target: 'es2023',
+    tsconfigRaw: { compilerOptions: { verbatimModuleSyntax: true } },
+    // Errors take their names from their classes.
+    keepNames: true,
+  })
 }

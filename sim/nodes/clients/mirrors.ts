@@ -20,8 +20,7 @@ import type { WatchersEnvironment } from './watchers.js'
 type WriteCounts = Map<string, number>
 
 const latin1 = { encode: fromLatin1, decode: toLatin1 }
-const isExpected = (error: unknown) =>
-  error instanceof QuorateError && (error.retryable || ['CLOSED', 'WRONG_PROTOCOL'].includes(error.code))
+const isExpected = (error: unknown) => error instanceof QuorateError && (error.retryable || error.code === 'CLOSED')
 
 export class MirrorReader {
   readonly #environment: WatchersEnvironment

@@ -162,7 +162,6 @@ export class NodeQueues {
   readonly #onError = (error: unknown): void => {
     const expected = [OutcomeUnknownError, UnavailableError, OverloadedError, ClosedError]
     if (expected.some((kind) => error instanceof kind)) return
-    if (error instanceof QuorateError && error.code === 'WRONG_PROTOCOL') return
     this.#environment.violation('Q9', `A queue operation failed with an unexpected error: ${describeError(error)}`)
   }
 

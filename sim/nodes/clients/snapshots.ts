@@ -121,8 +121,7 @@ export class NodeSnapshots {
         await pause(process, openMs / readRounds)
       }
     } catch (error) {
-      const isExcused =
-        error instanceof QuorateError && (error.retryable || /^(CLOSED|WRONG_PROTOCOL)$/.test(error.code))
+      const isExcused = error instanceof QuorateError && (error.retryable || error.code === 'CLOSED')
       if (isExcused) checker.reach(`snapshot-error-${error.code}`)
       else if (process.alive) violation('exception', `A snapshot by ${process.name} failed: ${describeError(error)}`)
     } finally {

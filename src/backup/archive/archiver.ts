@@ -7,9 +7,8 @@
 
 import type { ArchiveOptions, ArchiveStatus } from '../../base/archive-types.js'
 import { inBackground } from '../../base/background.js'
-import { ConditionFailedError, messageOf, RefusedError } from '../../base/errors.js'
+import { ConditionFailedError, messageOf } from '../../base/errors.js'
 import { failureFields, type ReportNotice } from '../../base/notice-fields.js'
-import { archiveProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import { Waiters, waitAtMost } from '../../base/waiting.js'
@@ -172,9 +171,7 @@ export class Archiver {
   }
 
   async #read(): Promise<void> {
-    const { slot, context } = this.#archived
-    if (context.router.protocolVersion < archiveProtocolVersion)
-      throw new RefusedError('WRONG_PROTOCOL', 'Archiving begins when all members run 0.4.0 or later')
+    const { slot } = this.#archived
     const { value, version = 0 } = (await slot.read(this.#closed.signal)) ?? {}
     const found: ArchiveRecord | undefined = value && JSON.parse(Buffer.from(value).toString())
     const record = found?.origin === this.#origin ? found : undefined

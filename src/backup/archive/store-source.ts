@@ -1,9 +1,3 @@
-/**
- * StoreSource reads what an archive needs from all groups of a store: points, changes and entries.
- *
- * Invariant: every position belongs to a shard, and not to a group, so reading continues across moves and elections.
- */
-import { UnavailableError } from '../../base/errors.js'
 import {
   ArchiveForm,
   type ArchivePage,
@@ -63,7 +57,6 @@ export class StoreSource {
     const revisions: number[] = []
     const timesMs: number[] = []
     for (const report of pins.reports.values()) {
-      if (report.timesMs === undefined) throw new UnavailableError('A leader runs a release without archives')
       for (const [at, [shard, revision]] of report.revisions.entries()) {
         revisions[shard] = revision
         timesMs[shard] = report.timesMs[at]!

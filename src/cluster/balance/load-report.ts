@@ -13,10 +13,9 @@ import type { ShardLoad } from './rebalance-plan.js'
 const method = 'survey-groups'
 const timeoutMs = 2000
 
-/** Nodes of 0.1.0 report no keys, and only an estimate of the bytes. */
-type ShardReport = readonly [shard: number, operations: number, bytes: number, keys?: number]
+type ShardReport = readonly [shard: number, operations: number, bytes: number, keys: number]
 /** `isSettled` says whether the group has its desired members, and `hasPins` whether snapshots read from it. */
-type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[], hasPins?: boolean]
+type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[], hasPins: boolean]
 
 /** Asks a node for the reports of the groups that it leads. */
 export const loadQuery: Query<readonly GroupReport[]> = { method, decode: (reply) => decode(reply) as GroupReport[] }

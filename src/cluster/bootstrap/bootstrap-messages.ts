@@ -34,10 +34,7 @@ export interface BootstrapRequest {
  */
 export type Agreement = {
   readonly nodes: readonly ClusterNode[]
-  /**
-   * The latest version that a waiting responder supports, or the version of an active one's cluster. Releases up to
-   * 0.3.0 neither send nor read it. They begin every cluster at the first version, so that is what they count as.
-   */
+  /** The latest version that a waiting responder supports, or the version of an active one's cluster. */
   readonly protocolVersion: number
 } & (
   | { readonly kind: 'waiting'; readonly directoryId: number; readonly firstDirectoryId: number }
@@ -83,5 +80,6 @@ export function decodeAgreement(bytes: Uint8Array): Agreement {
           clusterId: reader.text(),
           bootstrapRecord: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
         }
+  // A response without a version is decoded too, so that its sender can be refused by name.
   return { ...state, nodes, protocolVersion: reader.remaining > 0 ? reader.u8() : firstProtocolVersion }
 }

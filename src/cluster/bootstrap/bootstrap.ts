@@ -32,13 +32,14 @@
  *    has now, and refuses other nodes that have a different list, because they may mean another cluster.
  * 6. Only the first member computes the protocol version, and the others adopt it. Each might compute another one,
  *    because a waiting node can be restarted with another release.
+ * 7. The response of a peer whose protocol version is too old counts as none, so no decision is made with that peer.
  */
 
 import { createHash } from 'node:crypto'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError, QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { protocol } from '../../base/protocol.js'
+import { checkPeerVersion, protocol } from '../../base/protocol.js'
 import { backoff, jitter } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
@@ -101,14 +102,12 @@ export interface BootstrapProtocolOptions {
   readonly nodeId: NodeId
   readonly directoryId: number
   readonly backupId?: string | undefined
-  /** The list that releases up to 0.2.0 derive from the same options, if it differs. It is adopted if a peer has it. */
-  readonly earlierList?: BootstrapRecord | undefined
   /** All initial members, including this node, sorted by id. */
   readonly initialMembers: readonly ClusterNode[]
   /** The seeds that this node received instead of the list when it was restarted. */
   readonly seeds?: readonly Address[]
   readonly signal: AbortSignal
-  /** Called when a peer refuses, because it has a different list or a different secret. */
+  /** Called when a peer refuses, because it has a different list or a different secret, or if it is too old. */
   readonly onRefused: (from: Address, error: QuorateError) => void
 }
 
@@ -116,8 +115,8 @@ export interface BootstrapProtocolOptions {
  * How the bootstrap ends:
  *
  * - `bootstrapped`: the cluster was bootstrapped with this list.
- * - `other-list`: it was bootstrapped with another list, or a peer has `earlierList` or has added a backup to the list.
- *   This node must now use that list.
+ * - `other-list`: it was bootstrapped with another list, or a peer has added a backup to the list. This node must now
+ *   use that list.
  * - `known`: this node must join, because the cluster knows an earlier directory of it or is the cluster of its seeds.
  *   The map is encoded.
  */
@@ -260,7 +259,6 @@ export class BootstrapProtocol {
           this.#done.abort()
           throw error
         }
-        if (error.code in refusalReasons && (await this.#adoptEarlierList(peer, address))) return
         this.#recordFailure(peer, address, error)
       }
       const pauseMs = backoff(idlePolls, minPollIntervalMs, maxPollIntervalMs)
@@ -297,7 +295,11 @@ export class BootstrapProtocol {
       peer.hasBound = true
       peer.respondedAt = address
     }
-    const agreement = await bindings.bindResponder(peer.id, async () => decodeAgreement(await send('agree')))
+    const agreement = await bindings.bindResponder(peer.id, async () => {
+      const decoded = decodeAgreement(await send('agree'))
+      checkPeerVersion(`node ${peer.id}`, decoded.protocolVersion)
+      return decoded
+    })
     // A response can arrive after the bootstrap has ended.
     if (agreement === null || this.#done.signal.aborted) return false
     peer.respondedAt = address
@@ -314,17 +316,6 @@ export class BootstrapProtocol {
     return hasChanged
   }
 
-  /** Switches to `earlierList` if a peer that has refused this node's list accepts it. Resolves to whether it did. */
-  async #adoptEarlierList(peer: Peer, address: Address): Promise<boolean> {
-    const { messenger, earlierList, nodeId, directoryId, backupId } = this.#options
-    if (earlierList === undefined) return false
-    const request = encodeBootstrapRequest({ to: peer.id, listId: earlierList.listId, nodeId, directoryId, backupId })
-    const options = { timeoutMs: requestTimeoutMs, signal: this.#done.signal }
-    const response = await messenger.request(address, 'agree', request, options).catch(() => null)
-    if (response !== null) this.switchList(earlierList)
-    return response !== null
-  }
-
   #recordFailure(peer: Peer, address: Address, error: QuorateError): void {
     const { code, message } = error
     peer.timeouts = code === 'TIMEOUT' ? peer.timeouts + 1 : 0
@@ -332,10 +323,9 @@ export class BootstrapProtocol {
       if (peer.problem === null || peer.timeouts > timeoutsBetweenDials) peer.problem = noResponse
       return
     }
-    const isUnauthenticated = code === 'UNAUTHENTICATED'
-    const problem = refusalReasons[code] ?? (isUnauthenticated ? message : `${noResponse}: ${message}`)
-    if ((code in refusalReasons || isUnauthenticated) && peer.problem !== problem)
-      this.#options.onRefused(address, error)
+    const refusal = code === 'UNAUTHENTICATED' || code === 'WRONG_PROTOCOL' ? message : refusalReasons[code]
+    const problem = refusal ?? `${noResponse}: ${message}`
+    if (refusal !== undefined && peer.problem !== problem) this.#options.onRefused(address, error)
     peer.problem = problem
   }
 

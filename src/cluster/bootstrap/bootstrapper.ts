@@ -10,7 +10,7 @@ import { checkMemberVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
 import { protocolVersionOf, withVersionAtLeast } from '../../shard/map/cluster-map.js'
-import { hasInitialLayout, makeClusterMap } from '../../shard/map/initial-map.js'
+import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
 import type { MemberContext } from '../member-context.js'
@@ -18,6 +18,7 @@ import { Bindings } from './bindings.js'
 import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
 import type { BootstrapRequest } from './bootstrap-messages.js'
 import { restoreListId, withRestore } from './initial-restore.js'
+import { checkRunningCluster } from './older-members.js'
 import type { OwnAddress } from './own-address.js'
 import { checkExpectedCluster } from './seeds.js'
 import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
@@ -115,7 +116,7 @@ export class Bootstrapper {
       directoryIdOf: (nodeId) => router.node(nodeId)?.directoryId,
       binding: (nodeId) => directory.binding(nodeId),
       bind: (nodeId, directoryId) => directory.bind(nodeId, directoryId),
-      map: () => encodeClusterMap(router.map),
+      map: () => encodeClusterMap(withVersionAtLeast(router.map)),
       // The requester concludes from its own entry whether its listed address is wrong (own-address.ts).
       nodes: (requester) =>
         this.#pending?.protocol.nodes ??
@@ -134,22 +135,9 @@ export class Bootstrapper {
     if (this.#pending === null) return false
     const { map } = this.#options.router
     if (map.restore !== undefined) return restoreListId(listId, map.restore.backupId) === this.#pending.listId
-    if (backupId === undefined) return false
-    const lists = [{ listId: this.#pending.listId, map: encodeClusterMap(map) }, this.#earlierList()]
-    const list = lists.find((each) => each !== undefined && restoreListId(each.listId, backupId) === listId)
-    if (list === undefined) return false
-    const restoring = withRestore(decodeClusterMap(list.map), backupId)
-    this.#pending.protocol.switchList({ listId, map: encodeClusterMap(restoring) })
+    if (backupId === undefined || restoreListId(this.#pending.listId, backupId) !== listId) return false
+    this.#pending.protocol.switchList({ listId, map: encodeClusterMap(withRestore(map, backupId)) })
     return true
-  }
-
-  /** Releases up to 0.2.0 read an omitted `groups` as 2. */
-  #earlierList(): BootstrapRecord | undefined {
-    const { placement, nodes, shards, replicas, timers, restore } = this.#options.router.map
-    if (placement === undefined) return undefined
-    const options = { name: this.#options.bootstrap?.name, nodes, shards, replicas, groups: 2 }
-    const map = withRestore(makeClusterMap(options, timers), restore?.backupId)
-    return { listId: map.clusterId, map: encodeClusterMap(map) }
   }
 
   /**
@@ -173,7 +161,6 @@ export class Bootstrapper {
       directoryId,
       bindings: this.#bindings,
       backupId: router.map.restore?.backupId,
-      earlierList: this.#earlierList(),
       initialMembers: router.map.nodes,
       seeds: bootstrap === undefined ? seeds : [],
       signal,
@@ -220,6 +207,7 @@ export class Bootstrapper {
     } else {
       const map = decodeClusterMap(outcome.map)
       checkExpectedCluster('Another initial member', map.clusterId, this.#options.clusterId)
+      checkRunningCluster(map)
       checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
       await checkIdNotInUse(map, messenger)

@@ -208,23 +208,20 @@ export class CloneGuard {
   }
 
   async #askPeer(search: Search, address: Address): Promise<void> {
-    const { messenger, router, runtime, ownAddress } = this.#options
+    const { messenger, router, runtime } = this.#options
     const timeoutMs = 3 * this.#witness.probeTimeoutMs
-    const sighting = await messenger
-      .request(address, findOriginalMethod, encodeProcess(this.#self()), { timeoutMs })
-      .then(decodeSighting, (error: QuorateError) => (error.code === 'UNKNOWN_METHOD' ? null : Promise.reject(error)))
+    const request = encodeProcess(this.#self())
+    const sighting = decodeSighting(await messenger.request(address, findOriginalMethod, request, { timeoutMs }))
     if (this.#search !== search) return
-    if (sighting?.finding === Finding.running) return this.#refuse(search, sighting.address)
-    if (sighting?.finding === Finding.requester) return this.#release(search)
+    if (sighting.finding === Finding.running) return this.#refuse(search, sighting.address)
+    if (sighting.finding === Finding.requester) return this.#release(search)
     search.firstResponseMs ??= runtime.nowMs()
-    // The stored map may be stale, and a peer of an earlier release can contribute nothing but its map.
+    // The stored map may be stale.
     const map = decodeClusterMap(await describeSeed(messenger, address))
-    const listed = this.#addressIn(map)
     // A directory that is not in the map is joining or was removed, and has no original to displace.
-    const isSafe = listed === undefined || (sighting === null && isSameAddress(listed, ownAddress.address))
-    if (isSafe && map.epoch >= router.map.epoch) return this.#release(search)
+    if (this.#addressIn(map) === undefined && map.epoch >= router.map.epoch) return this.#release(search)
     const added = this.#addMap(search, map)
-    search.targets.set(address, sighting?.finding !== Finding.silent)
+    search.targets.set(address, sighting.finding !== Finding.silent)
     await Promise.all(added.map((each) => this.#ask(search, each)))
   }
 

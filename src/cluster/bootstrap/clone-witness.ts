@@ -13,7 +13,6 @@ import { askNode } from '../../transport/rpc/node-context.js'
 import { OwnAddressError } from '../../transport/rpc/requests.js'
 import type { Address } from '../../transport/transport.js'
 import type { MemberContext } from '../member-context.js'
-import { statusQuery } from '../peer-status.js'
 
 export const findOriginalMethod = 'find-original'
 const identifyMethod = 'identify'
@@ -111,11 +110,7 @@ export class CloneWitness {
       if (found.nodeId !== nodeId || found.directoryId !== directoryId) return Finding.absent
       return found.session === session ? Finding.requester : Finding.running
     }
-    if (outcome.failure !== 'unsupported')
-      return this.isVacant(address, outcome.error) ? Finding.absent : Finding.silent
-    // A process of an earlier release cannot be the requester.
-    const { response } = await askNode(this.#context, target, { ...statusQuery, timeoutMs })
-    return response === undefined ? Finding.silent : Finding.running
+    return this.isVacant(address, outcome.error) ? Finding.absent : Finding.silent
   }
 }
 

@@ -21,8 +21,6 @@ import { pause } from '../../base/waiting.js'
 import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
 import type { MemberContext } from '../member-context.js'
 
-/** Nodes of 0.1.0 would serve an empty group, so the cluster refuses them from its first map on. */
-const restoreProtocolVersion = 2
 const pollMs = 100
 const retryMs = 1000
 const progressIntervalMs = 5000
@@ -38,8 +36,6 @@ export function withRestore(map: ClusterMap, backupId: string | undefined): Clus
   return {
     ...map,
     clusterId: restoreListId(map.clusterId, backupId),
-    protocolVersion: restoreProtocolVersion,
-    nodes: map.nodes.map((node) => ({ ...node, maxProtocolVersion: restoreProtocolVersion })),
     restore: { backupId, isDone: false },
   }
 }

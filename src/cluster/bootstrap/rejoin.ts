@@ -23,6 +23,7 @@ import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import { decodeStatus, type PeerStatus, statusMethod } from '../peer-status.js'
 import { isSameAddress } from './advertised-address.js'
+import { checkRunningCluster } from './older-members.js'
 import { describeSeed } from './seeds.js'
 import { checkIdNotInUse, randomDirectoryId } from './startup.js'
 
@@ -58,6 +59,7 @@ export async function planRejoin(options: RejoinOptions): Promise<Rejoin> {
     let obstacle: string
     if (typeof map === 'string') obstacle = `no other node of its cluster responded (${map})`
     else {
+      checkRunningCluster(map)
       checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
       for (const { id, address } of map.nodes) if (id !== nodeId) addresses.add(address)

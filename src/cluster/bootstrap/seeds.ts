@@ -2,7 +2,7 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
-import { checkCallerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
+import { checkPeerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { hedge, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
@@ -10,12 +10,15 @@ import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger, MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import { checkRunningCluster } from './older-members.js'
 
 const describeTimeoutMs = 500
 /** How long to wait for one seed before asking the next as well. */
 const nextSeedMs = 100
 /** The pause that keeps a seed that refuses immediately from being asked in a tight loop. */
 const describePauseMs = 50
+/** It delays only the first start after an upgrade, and must outlast a connection to an overloaded member. */
+const olderMemberTimeoutMs = 5000
 
 /** Encodes a `describe` request: the highest protocol version that the sender supports. */
 function describeRequest(): Uint8Array {
@@ -24,7 +27,7 @@ function describeRequest(): Uint8Array {
 
 /** Throws RefusedError `WRONG_PROTOCOL` if the sender supports only protocol versions that this release has dropped. */
 export function checkDescribeRequest(payload: Uint8Array): void {
-  checkCallerVersion(payload.length === 0 ? firstProtocolVersion : new Reader(payload).varint())
+  checkPeerVersion('this process', payload.length === 0 ? firstProtocolVersion : new Reader(payload).varint())
 }
 
 /** Requests the encoded map of a seed's cluster. Rejects like `messenger.request`. */
@@ -40,6 +43,22 @@ export function describeStranger(messenger: Messenger, address: Address): Promis
     .catch(() => undefined)
 }
 
+/**
+ * Asks the other members of a stored map whether its cluster is still running at too old a protocol version, and then
+ * rejects with RefusedError `WRONG_PROTOCOL`. The messenger must not know its cluster id yet, because such members
+ * ignore the other frames of this release.
+ */
+export async function checkNoOlderMembers(messenger: Messenger, stored: ClusterMap, hints: readonly Address[]) {
+  const others = stored.nodes.flatMap(({ id, address }) => (id === messenger.nodeId ? [] : [address]))
+  const check = async (address: Address) => {
+    const map = await messenger
+      .request(address, 'describe', describeRequest(), { timeoutMs: olderMemberTimeoutMs })
+      .then(decodeClusterMap, () => undefined)
+    if (map?.clusterId === stored.clusterId) checkRunningCluster(map)
+  }
+  await Promise.all(Array.from(new Set([...others, ...hints]), check))
+}
+
 /** Throws RefusedError `WRONG_CLUSTER` if the option `clusterId` is set, and differs from the id that was found. */
 export function checkExpectedCluster(subject: string, found: string, expected: string | undefined): void {
   if (expected === undefined || found === expected) return
@@ -51,8 +70,8 @@ export function checkExpectedCluster(subject: string, found: string, expected: s
 
 /**
  * Returns the cluster map of the first seed that responds, skipping seeds that refuse or are not in the expected
- * cluster. Rejects with UnavailableError `TIMEOUT` if none responds in time, and with the last refusal if all seeds
- * refuse permanently.
+ * cluster. Rejects with UnavailableError `TIMEOUT` if none responds in time, with the last refusal if all seeds
+ * refuse permanently, and with RefusedError `WRONG_PROTOCOL` if the cluster is too old.
  */
 export async function describeCluster(
   messenger: MessengerFace,
@@ -79,7 +98,10 @@ export async function describeCluster(
         return undefined
       }
     })
-    if (map !== undefined) return map
+    if (map !== undefined) {
+      checkRunningCluster(map)
+      return map
+    }
     await pause(runtime, describePauseMs)
   }
   const last = failure instanceof QuorateError ? `; last error: ${failure.message}` : ''

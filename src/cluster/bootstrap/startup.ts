@@ -26,7 +26,7 @@ import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import type { Identity, PendingAdmission, ReplicaRecord } from '../../engine/storage/directory/identity.js'
-import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.js'
+import { type BootstrapOptions, type ClusterMap, isOutdated, protocolVersionOf } from '../../shard/map/cluster-map.js'
 import { makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
@@ -35,7 +35,7 @@ import { isSameAddress } from './advertised-address.js'
 import { checkBootstrappedFromBackup, withRestore } from './initial-restore.js'
 import { anonymousIntroduction } from './introduction.js'
 import { checkNotSecondCluster } from './second-cluster.js'
-import { checkExpectedCluster, describeCluster } from './seeds.js'
+import { checkExpectedCluster, checkNoOlderMembers, describeCluster } from './seeds.js'
 
 /** The options that determine how a node enters a cluster. */
 export interface StartupSettings {
@@ -67,8 +67,9 @@ export interface StartupPlan {
   /** The id of the backup in `restoreFrom`; undefined without that option, or once the cluster is bootstrapped. */
   readonly backupId: string | undefined
   /**
-   * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, and a node that
-   * bootstraps alone learns its address, and may be called by a cluster that it belongs to already.
+   * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, a member with an
+   * outdated map looks for older members, and a node that bootstraps alone learns its address, and may be called by a
+   * cluster that it belongs to already.
    */
   readonly needsNetwork: boolean
 }
@@ -99,13 +100,16 @@ export async function planStartup(
   const path = bootstrap?.restoreFrom
   if (path !== undefined && stored !== undefined && !listApplies) checkBootstrappedFromBackup(stored.map)
   const backupId = path !== undefined && listApplies ? await identifyBackup(path) : undefined
-  const needsNetwork = stored === undefined && (listed === undefined || listed.nodes.length === 1)
+  const needsNetwork =
+    stored === undefined
+      ? listed === undefined || listed.nodes.length === 1
+      : !isBootstrapping && isOutdated(stored.map)
   return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, needsNetwork }
 }
 
 /** Makes the node's identity and first cluster map durable, unless the directory has them already, and returns them. */
 export async function applyStartupPlan(
-  { nodeId, stored, listed, backupId }: StartupPlan,
+  { nodeId, stored, listed, backupId, needsNetwork }: StartupPlan,
   directory: DataDirectory,
   messenger: Messenger,
   settings: StartupSettings,
@@ -123,6 +127,7 @@ export async function applyStartupPlan(
       )
     return initializeForBootstrap(directory, nodeId, map, listed !== undefined, runtime)
   }
+  if (needsNetwork) await checkNoOlderMembers(messenger, stored.map, hintsOf({ ...settings, id: nodeId }))
   if (listed === undefined) return stored
   await directory.switchBootstrapList(
     { ...directory.pendingAdmission()!, listId: listed.clusterId },

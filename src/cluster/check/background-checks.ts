@@ -12,7 +12,6 @@ import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
-import { digestProtocolVersion } from '../../engine/corruption/digest-messages.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { TaskFailures } from '../balance/task-failures.js'
 import type { MemberContext } from '../member-context.js'
@@ -79,8 +78,7 @@ export class BackgroundChecks {
   }
 
   #reconcile(): void {
-    const { runtime, router, host, state } = this.#options
-    if (router.protocolVersion < digestProtocolVersion) return
+    const { runtime, host, state } = this.#options
     const nowMs = runtime.nowMs()
     const meta = host.replica(metaGroup)
     const hasRecord = meta !== undefined && !meta.stopped && meta.corruption === null

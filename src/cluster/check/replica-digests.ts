@@ -17,7 +17,6 @@ import {
   DigestStep,
   decodeDigestResponse,
   digestMethod,
-  digestProtocolVersion,
   encodeDigestRequest,
   type ReplicaDigest,
 } from '../../engine/corruption/digest-messages.js'
@@ -49,21 +48,11 @@ export interface GroupDigests {
   readonly replicas: ReplicaDigest[]
 }
 
-/** Throws RefusedError `WRONG_PROTOCOL` unless all members of a cluster at this version can compute digests. */
-export function checkCanCompare(protocolVersion: number): void {
-  if (protocolVersion >= digestProtocolVersion) return
-  throw new RefusedError(
-    'WRONG_PROTOCOL',
-    `Comparing replicas needs protocol version ${digestProtocolVersion}, but the cluster is at version ${protocolVersion}: upgrade all its nodes to this release`,
-  )
-}
-
 /**
- * Rejects only with the signal's reason, with ClosedError, or with RefusedError `WRONG_PROTOCOL` or `NOT_ALLOWED`.
+ * Rejects only with the signal's reason, with ClosedError, or with RefusedError `NOT_ALLOWED`.
  * Every other failure is the outcome of one replica.
  */
 export async function collectDigests(context: ClusterContext, request: GroupDigestRequest): Promise<GroupDigests> {
-  checkCanCompare(context.router.protocolVersion)
   const linked = linkSignals([request.signal])
   const collection = new Collection(context, { ...request, signal: linked.signal })
   try {

@@ -10,15 +10,11 @@ import { describe } from '../../base/options/messages.js'
 import { checkTimeout } from '../../base/options/options.js'
 import { isTransient } from '../../base/retry.js'
 import { linkSignals, sharedController } from '../../base/signals.js'
-import { pause } from '../../base/waiting.js'
-import { digestProtocolVersion } from '../../engine/corruption/digest-messages.js'
-import { metaGroup } from '../../kv/codec/command.js'
 import { withReason } from '../../shard/client/operations.js'
 import type { MapKeeper } from '../map-keeper.js'
 import { type CheckRecord, summaryOf, withFinding, withFullCheck } from './check-record.js'
 import { CheckRun, type CheckRunSettings, type CoordinatorOptions, checkableGroups } from './check-run.js'
-import { checkRequestTimeoutMs, requestViews } from './group-views.js'
-import { checkCanCompare } from './replica-digests.js'
+import { checkRequestTimeoutMs } from './group-views.js'
 import type { CheckOptions, CheckReport, GroupCheck } from './report.js'
 import { worstOf } from './verdict.js'
 
@@ -27,9 +23,8 @@ export interface RequestedChecksOptions extends CoordinatorOptions {
   readonly requestTimeoutMs: number
   /** Explains what the node itself is waiting for; undefined once it is in its cluster. */
   readonly whyWaiting: () => string | undefined
+  readonly isBootstrapping: () => boolean
 }
-
-const versionPollMs = 50
 
 export class RequestedChecks {
   readonly #options: RequestedChecksOptions
@@ -50,32 +45,24 @@ export class RequestedChecks {
     const { signal, release } = linkSignals([options.signal, this.#closing.signal], { runtime, timeoutMs, reason })
     try {
       const chosen = groups && [...new Set(groups)]
-      await this.#awaitProtocolVersion(signal)
+      await this.#refreshMap(signal)
       return await this.#run(this.#select(chosen), { isBackground: false, repair, signal, onProgress })
     } finally {
       release()
     }
   }
 
-  /** Refreshes the map. The version of a cluster rises only a moment after its last node has been upgraded. */
-  async #awaitProtocolVersion(signal: AbortSignal): Promise<void> {
-    const { runtime, router, keeper, requestTimeoutMs, whyWaiting } = this.#options
+  /** Reads the latest map if the meta group is available. A node that is still bootstrapping has no other. */
+  async #refreshMap(signal: AbortSignal): Promise<void> {
+    const { runtime, keeper, requestTimeoutMs, whyWaiting, isBootstrapping } = this.#options
     const deadlineMs = runtime.nowMs() + requestTimeoutMs
-    for (;;) {
-      signal.throwIfAborted()
-      const isLatest = await succeeds(keeper.latest({ signal, timeoutMs: checkRequestTimeoutMs }), signal)
-      if (router.protocolVersion >= digestProtocolVersion) return
-      const isLate = runtime.nowMs() >= deadlineMs
-      const nodes = router.map.nodes.map(({ id }) => id)
-      if (isLatest && (isLate || (await requestViews(this.#options, metaGroup, nodes, signal)).size < nodes.length))
-        return checkCanCompare(router.protocolVersion)
-      if (isLate)
+    signal.throwIfAborted()
+    while (!(await succeeds(keeper.latest({ signal, timeoutMs: checkRequestTimeoutMs }), signal)) && isBootstrapping())
+      if (runtime.nowMs() >= deadlineMs)
         throw new UnavailableError(
           withReason(`The cluster map could not be read within ${requestTimeoutMs} ms`, whyWaiting()),
           'TIMEOUT',
         )
-      await pause(runtime, versionPollMs, signal)
-    }
   }
 
   #select(groups: readonly number[] | undefined): number[] {

@@ -7,7 +7,7 @@
  * 2. The newest complete copy of each shard is kept.
  * 3. An interrupted recovery can be restarted by calling it again.
  * 4. A data group gets its sole voter, its shards and their raised revisions in one write. The result looks like an
- *    installed Raft snapshot, so earlier releases read it, and nodes that join copy the state instead of the log.
+ *    installed Raft snapshot, so nodes that join copy the state instead of the log.
  */
 import { revisionFloor } from '../../backup/revision-floor.js'
 import { RefusedError } from '../../base/errors.js'

@@ -1,14 +1,12 @@
 /**
  * The request with which a node or client drives the digest of one replica, and its response
- * (docs/internals/wire-format.md). Both belong to protocol version 2.
+ * (docs/internals/wire-format.md).
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 
 export const digestMethod = 'digest'
-/** The protocol version from which every member serves the method. */
-export const digestProtocolVersion = 2
 /** The number under which the group's own records, such as its log time, are listed among the shards. */
 export const groupRecords = 0xffff
 /** The length of a digest: a truncated SHA-256. */

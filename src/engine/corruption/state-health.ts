@@ -85,9 +85,8 @@ export async function requestHealth(
 ): Promise<StateHealth | null> {
   const payload = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
   const decode = (reply: Uint8Array) => new Reader(reply).u8() as StateHealth
-  const { response, failure } = await askNode(context, node, { method, payload, timeoutMs, decode })
-  // A node of 0.1.0 never discards its state.
-  return failure === 'unsupported' ? StateHealth.kept : (response ?? null)
+  const { response } = await askNode(context, node, { method, payload, timeoutMs, decode })
+  return response ?? null
 }
 
 export function nodesWith(survey: Survey, minHealth: StateHealth): NodeId[] {

@@ -7,7 +7,6 @@
  */
 import { inBackground } from '../../base/background.js'
 import { CorruptionError } from '../../base/errors.js'
-import { archiveProtocolVersion } from '../../base/protocol.js'
 import {
   ArchiveForm,
   type ArchivePage,
@@ -33,11 +32,9 @@ export class ArchiveService {
 
   /** Throws CorruptionError `MALFORMED` if the request is invalid. */
   serve(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
-    const { gate, ownership } = this.#context
+    const { gate } = this.#context
     const request = readArchiveRequest(payload)
     const shards = gate.checkShards(request.shards)
-    // The archiver may have learned of the cluster's new version before this node.
-    if (ownership.protocolVersion < archiveProtocolVersion) return reply(ReplyStatus.overloaded, emptyBody)
     const retry = () => this.serve(replica, payload, head, reply)
     const onPage = (page: Partial<ArchivePage> | 'again') =>
       page === 'again' ? retry() : reply(ReplyStatus.done, (writer) => writeArchivePage(writer, page))

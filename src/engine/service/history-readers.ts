@@ -8,7 +8,6 @@
  * 3. The number of readers is limited.
  */
 import { getOrCreate } from '../../base/get-or-create.js'
-import { backlogProtocolVersion } from '../../base/protocol.js'
 import { encodeReleaseEntry } from '../../kv/codec/release-entry.js'
 import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../kv/codec/watch-protocol.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
@@ -42,7 +41,7 @@ export class HistoryReaders {
     this.#context = context
   }
 
-  /** Records what the sender of a poll still needs. A client of an earlier release is known only by its range list. */
+  /** Records what the sender of a poll still needs. A poll without a reader is known by its range list. */
   onPoll(replica: ServedReplica, poll: Pick<WatchRequest, 'list' | 'reader' | 'positions' | 'waitMs'>): void {
     const { list, reader = list, positions, waitMs } = poll
     const { readers } = this.#leadershipOf(replica)
@@ -73,11 +72,8 @@ export class HistoryReaders {
     else this.#refresh(replica, leadership)
     const revisions = history.releasable((shard) => (leadership ? this.#neededAfter(replica, leadership, shard) : null))
     const mustShrink = history.mustShrink()
-    // Without the entry, each replica decides alone, and only the leader keeps a backlog.
-    if (this.#context.ownership.protocolVersion < backlogProtocolVersion) {
-      if (revisions.size > 0 || mustShrink) history.releaseLocally(revisions)
-    } else if (leadership === undefined) {
-      if (mustShrink) history.releaseLocally(new Map())
+    if (leadership === undefined) {
+      if (mustShrink) history.shrinkLocally()
     } else if ((revisions.size > 0 || mustShrink) && !leadership.isReleasing) {
       leadership.isReleasing = true
       replica.propose(encodeReleaseEntry({ stampMs: replica.logTimeMs(), revisions }), () => {

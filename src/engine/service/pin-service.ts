@@ -9,7 +9,6 @@
  * 3. Holds take a limited share of a leader's time.
  */
 import { CorruptionError } from '../../base/errors.js'
-import { pinProtocolVersion } from '../../base/protocol.js'
 import type { Cancel } from '../../base/runtime.js'
 import { metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { ReplyStatus, type RequestHead } from '../../kv/codec/kv-protocol.js'
@@ -22,7 +21,7 @@ import {
   readPinStep,
 } from '../../kv/codec/pin-protocol.js'
 import { maxPins } from '../machine/pins/pins.js'
-import { emptyBody, type ReplyTo, refuse } from './replies.js'
+import { type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import type { WatchService } from './watch-service.js'
@@ -64,15 +63,13 @@ export class PinService {
   }
 
   serve(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo, replyNow: ReplyTo): void {
-    const { gate, ownership, limits } = this.#context
+    const { gate, limits } = this.#context
     const step = readPinStep(payload)
     const bounds = step.pins.flatMap(({ ranges }) => ranges.flatMap(({ gte, lt }) => [gte, lt ?? '']))
     if (replica.group === metaGroup || bounds.some(({ length }) => length > limits.maxKeyBytes + boundSlackBytes))
       throw new CorruptionError('The range of the snapshot is not valid', 'MALFORMED')
     if (replica.stopped) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader) return refuse(replica, 'not-leader', reply)
-    // The client may have learned of the cluster's new version before this node.
-    if (ownership.protocolVersion < pinProtocolVersion) return reply(ReplyStatus.overloaded, emptyBody)
     const retry = () => this.serve(replica, payload, head, reply, replyNow)
     if (!gate.ownsAll(replica, gate.checkShards(step.shards), head, reply, retry)) return
     const request = { replica, step, payload, reply, replyNow }

@@ -16,8 +16,8 @@ export const maxReplyBytes = 4 * 1024 * 1024
 /** A client cannot fit a read's timeout to the size of its reply, and each retry on a slow link fetches another copy. */
 export const maxReadReplyBytes = 1024 * 1024
 /**
- * Begins the text of a `malformed` reply if all writes of the request were refused for lack of space. It is the only
- * reply that makes clients up to 0.3.0 stop retrying and show a message.
+ * Begins the text of a `malformed` reply if all writes of the request were refused for lack of space. Clients
+ * of 0.4.0 parse it too.
  */
 export const noSpacePrefix = 'NO_SPACE: '
 export const emptyBody = new Uint8Array(0)

@@ -9,7 +9,6 @@
 
 import { fromLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
-import { sharedCommitProtocolVersion } from '../../base/protocol.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -20,19 +19,12 @@ import {
   readBatch,
   stampEntry,
 } from '../../kv/codec/command.js'
-import {
-  partsOf,
-  protocolVersionOfStep,
-  readStep,
-  StepAction,
-  StepMark,
-  StepOutcome,
-} from '../../kv/codec/commit-step.js'
+import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../kv/codec/commit-step.js'
 import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../kv/codec/kv-protocol.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
-import { emptyBody, maxReplyBytes, noSpacePrefix, type ReplyTo, refuse } from './replies.js'
+import { maxReplyBytes, noSpacePrefix, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica, WriteReply } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import { type GroupSpace, SpaceGate, type SpaceRefusal } from './space-gate.js'
@@ -50,7 +42,6 @@ export class WriteService {
   write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const { ownership, limits, runtime, gate } = this.#context
     const { commands } = checkBatch(payload, ownership.shards, limits)
-    if (this.#needsNewerProtocol(commands)) return reply(ReplyStatus.overloaded, emptyBody)
     if (gate.waitsForMove(replica, commands, head, () => this.write(replica, payload, head, reply))) return
     const owners = gate.ownersOf(replica, commands)
     if (owners !== null && !canApplyPartly(replica, commands, owners))
@@ -61,13 +52,6 @@ export class WriteService {
     const delayMs = delays.size === 0 ? 0 : Math.max(...commands.map(({ shard }) => delays.get(shard) ?? 0))
     if (delayMs > 0) runtime.schedule(delayMs, () => this.#propose(replica, payload, commands, reply))
     else if (!this.#waitsForLocks(replica, payload, commands, reply)) this.#propose(replica, payload, commands, reply)
-  }
-
-  /** The client may have learned of the cluster's new version before this node. */
-  #needsNewerProtocol(commands: readonly CommandInBatch[]): boolean {
-    const { protocolVersion } = this.#context.ownership
-    if (protocolVersion >= sharedCommitProtocolVersion) return false
-    return commands.filter(isStep).some(({ value }) => protocolVersionOfStep(readStep(value!)) > protocolVersion)
   }
 
   /**

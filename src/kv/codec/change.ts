@@ -9,7 +9,7 @@ import type { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { StoredExpiry } from './expiry.js'
 
-/** `legacyPut` says nothing about the key's expiry. Releases up to 0.3.0 know only the first two kinds. */
+/** `legacyPut` says nothing about the key's expiry. Releases up to 0.3.0 stored only the first two kinds. */
 export const ChangeKind = { legacyPut: 1, delete: 2, put: 3, putWithTtl: 4, putWithLease: 5 } as const
 
 export interface Change {

@@ -383,9 +383,9 @@ export const CommandStatus = {
 } as const
 export type CommandStatus = (typeof CommandStatus)[keyof typeof CommandStatus]
 
-/** Refines the status `again`. A client of 0.1.0 ignores it, and retries all the same. */
+/** Refines the status `again`. */
 export const lockedVersion = 1
-/** Refines the status `again` in a reply: the disks are full, and the body says so. Clients up to 0.3.0 retry. */
+/** Refines the status `again` in a reply: the disks are full, and the body says so. */
 export const noSpaceVersion = 2
 
 export function isNoSpace({ status, version }: CommandResult): boolean {

@@ -9,7 +9,6 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { sharedCommitProtocolVersion, transactionProtocolVersion } from '../../base/protocol.js'
 import {
   type Footprint,
   type KeyRead,
@@ -127,12 +126,6 @@ export function encodeStep(step: Step): Uint8Array {
 }
 
 const hasFingerprint = ({ footprint }: ShardFootprint) => footprint.reads.some(({ fingerprint }) => fingerprint)
-
-/** Returns the protocol version from which every node can apply a step. */
-export function protocolVersionOfStep(step: Step): number {
-  const isExtended = step.action === StepAction.commit && (step.scanned || step.parts.some(hasFingerprint))
-  return isExtended ? sharedCommitProtocolVersion : transactionProtocolVersion
-}
 
 function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep): void {
   const isPredicted = parts.some(hasFingerprint)

@@ -51,8 +51,8 @@ export interface PinStep {
 export interface PinReport {
   readonly index: number
   readonly revisions: readonly (readonly [shard: number, revision: number])[]
-  /** The own time of each shard in `revisions`. Releases up to 0.3.0 omit it. */
-  readonly timesMs?: readonly number[]
+  /** The own time of each shard in `revisions`. */
+  readonly timesMs: readonly number[]
   /** The short ids of the commit records at that position. */
   readonly commits: readonly string[]
   /** The prepared parts that must be decided or resolved before the pins can be read. */

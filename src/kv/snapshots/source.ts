@@ -32,8 +32,6 @@ export interface SnapshotSource {
 }
 
 export interface SnapshotBackend {
-  /** False while the cluster has nodes of a release without snapshots. */
-  readonly isSupported: boolean
   /** With `groups`, the snapshot may be limited to their shards. A read of another one fails as if it were lost. */
   take(
     range: SnapshotRange,

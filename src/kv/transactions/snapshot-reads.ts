@@ -27,7 +27,6 @@ export class SnapshotReads implements AttemptReads {
    * involves only the groups that those reads needed.
    */
   static async take(context: SnapshotContext, like: AttemptFootprint | null, remaining: Remaining) {
-    if (!context.snapshots.isSupported) return null
     const { signal, timeoutMs } = remaining()
     const positions = like && [...like.reads, ...like.ranges.flatMap(({ pages }) => pages)]
     const groups = positions ? new Set(positions.map(({ group }) => group)) : undefined

@@ -53,7 +53,7 @@ export class Lease {
   roundSent(round: number): void {
     const { nowMs, options } = this.#state
     const isUnused = nowMs - this.#lastUsedMs >= unusedTimeouts * options.electionTimeoutMs
-    this.#isWaived = isUnused && options.mayWaivePromise?.() === true
+    this.#isWaived = isUnused && options.waivesPromise === true
     if (round !== this.#firstRound + this.#sentMs.length) this.start(round)
     this.#sentMs.push(this.#isWaived ? Number.NEGATIVE_INFINITY : nowMs)
     // Rounds older than the lease duration no longer prove anything, and are dropped in bulk.

@@ -12,7 +12,6 @@ import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
-import { backlogProtocolVersion } from '../../base/protocol.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { setRuntimeOf } from '../../base/runtime.js'
 import { closingSignals } from '../../base/signals.js'
@@ -114,8 +113,6 @@ export class KvClient implements Store, Partitioned {
       runtime,
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
-      knowsReaders: () => router.protocolVersion >= backlogProtocolVersion,
-      awaitTransactions: ({ gte, lt }) => this.count({ gte, lt: lt ?? undefined }),
       poll: (group, request, signal) => this.#reads.poll(group, request, signal),
       checkPermission: (range) => this.#checkPermission(range),
     })
@@ -310,11 +307,6 @@ export class KvClient implements Store, Partitioned {
 
   get [snapshotBackend](): SnapshotBackend {
     return this.#transactions.snapshots
-  }
-
-  /** Whether every node of the cluster runs a release with snapshots. */
-  get hasSnapshots(): boolean {
-    return this.#transactions.snapshots.isSupported
   }
 
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = noOptions): Promise<boolean> {

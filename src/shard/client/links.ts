@@ -11,7 +11,6 @@
  */
 import { ControlLoop } from '../../base/control-loop.js'
 import type { NodeId } from '../../base/node-id.js'
-import { relayProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Router } from '../router.js'
 
@@ -315,7 +314,6 @@ export class Links {
   /** Returns the members to try as the relay of a link in this round. */
   #candidates({ node, round }: NodeLink): NodeId[] {
     const { router, localNode } = this.#options
-    if (router.protocolVersion < relayProtocolVersion) return []
     const others = router.map.nodes.map(({ id }) => id).filter((id) => id !== node && id !== localNode)
     return others.filter(
       (id, index) => id === this.#lastReplier || (index + round * relaysPerRound) % others.length < relaysPerRound,

@@ -1,6 +1,6 @@
 /** Makes a call wait until the node has joined its cluster, and the cluster has the protocol version that it needs. */
 import { RefusedError, UnavailableError } from '../../base/errors.js'
-import { firstProtocolVersion } from '../../base/protocol.js'
+import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { pause } from '../../base/waiting.js'
 import type { AwaitWithin } from '../../kv/calls/kv-conveniences.js'
 import type { Remaining } from '../../kv/transactions/backend.js'
@@ -15,20 +15,22 @@ interface GateContext extends ClientContext {
   readonly awaitWithin: AwaitWithin
 }
 
-export function hasProtocolVersion({ sender, router }: GateContext, version: number): boolean {
-  return !sender.isPaused && router.protocolVersion >= version
+/** What a feature needs that the oldest supported protocol version lacks. */
+export interface Requirement {
+  readonly version: number
+  /** The plural subject of an error message, such as "Transactions". */
+  readonly feature: string
 }
 
-/** A cluster's version rises only a moment after its last node has been upgraded, so the call waits for it. */
-export async function awaitProtocolVersion(
-  context: GateContext,
-  version: number,
-  feature: string,
-  remaining: Remaining,
-): Promise<void> {
+export function isClusterReady({ sender, router }: GateContext, needs?: Requirement): boolean {
+  return !sender.isPaused && router.protocolVersion >= (needs?.version ?? protocol.oldest)
+}
+
+/** A cluster's version rises only a moment after its last node has been upgraded, so the call waits for that too. */
+export async function awaitCluster(context: GateContext, remaining: Remaining, needs?: Requirement): Promise<void> {
   const { runtime, router, sender, awaitWithin } = context
   try {
-    while (!hasProtocolVersion(context, version)) {
+    while (!isClusterReady(context, needs)) {
       context.onMapStale?.()
       await awaitWithin(pause(runtime, versionPollMs), remaining, 'the cluster was ready')
     }
@@ -37,12 +39,13 @@ export async function awaitProtocolVersion(
     // This comes first, because a threaded node answers it with the engine's latest map.
     const reason = context.whyWaiting?.()
     // The cluster became ready after the last poll.
-    if (hasProtocolVersion(context, version)) throw error
-    if (sender.isPaused || reason !== undefined)
+    if (isClusterReady(context, needs)) throw error
+    if (needs === undefined || sender.isPaused || reason !== undefined)
       throw new UnavailableError(
         withReason('The deadline passed before this node had joined its cluster', reason),
         'TIMEOUT',
       )
+    const { feature, version } = needs
     const outdated = router.map.nodes.filter(
       ({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion < version,
     )

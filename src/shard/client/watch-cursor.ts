@@ -9,7 +9,7 @@ import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 
-/** Version 2 adds the skipped revisions. A cursor without any has version 1, which earlier releases can read. */
+/** Version 2 adds the skipped revisions. A cursor without any has version 1. */
 const cursorVersion = 2
 const clusterIdBytes = 8
 /** Longer strings are rejected without decoding. This is far more than the largest cluster needs. */

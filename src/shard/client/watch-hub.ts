@@ -21,10 +21,6 @@ export interface WatchSource {
   readonly runtime: Runtime
   readonly shards: () => number
   readonly groupOf: (shard: number) => number
-  /** Whether polls may name their reader, and be syncs. Default: false. */
-  readonly knowsReaders?: () => boolean
-  /** Waits for the transactions that are prepared in a range. It is needed only if a poll cannot be a sync. */
-  readonly awaitTransactions?: (range: KeyRange) => Promise<unknown>
   /**
    * Polls a group, with as many retries as necessary. Rejects with HistoryMissingError, the signal's reason,
    * ClosedError or OverloadedError.
@@ -230,8 +226,7 @@ export class WatchHub implements WatchGroupHost {
       const from = target === null ? length : (progressByNode.get(target)?.known ?? length)
       const newRanges = nextRanges(ranges, from)
       if (newRanges.length > 0) progressByNode.set(target!, { known: from + newRanges.length, poll })
-      const reader = this.source.knowsReaders?.() ? this.#reader : undefined
-      const sent = { list: list.id, length, from, ranges: newRanges, reader, ...request }
+      const sent = { list: list.id, length, from, ranges: newRanges, reader: this.#reader, ...request }
       const page = await this.source.poll(group, sent, signal)
       // A later poll may already have sent more ranges to that node.
       if (poll >= (progressByNode.get(page.node)?.poll ?? 0)) progressByNode.set(page.node, { known: page.known, poll })

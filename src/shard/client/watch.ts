@@ -63,7 +63,6 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   takesBatches = false
   isConsumerDone = false
   readonly #hub: WatchHub
-  readonly #range: KeyRange
   readonly #cluster: WatchCluster
   /** The cursor from which the watch resumes, if any. */
   readonly #start: Cursor | null
@@ -96,7 +95,6 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     checkSignal(options.signal)
     checkRangeOptions(options)
     this.#hub = hub
-    this.#range = range
     this.#cluster = cluster
     this.#start = options.cursor === undefined ? null : decodeCursor(options.cursor)
     if (cluster.joined === null) this.#checkIssuer()
@@ -381,8 +379,6 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 
   async sync(): Promise<boolean> {
-    const { source } = this.#hub
-    if (this.#end === null && source.knowsReaders?.() === false) await source.awaitTransactions?.(this.#range)
     if (!this.#isSubscribed) await this.#cluster.joined
     while (this.#end === null) {
       const results = await Promise.all([...this.#groups.keys()].map((group) => this.#hub.group(group).sync(this)))

@@ -21,7 +21,7 @@
 
 import type { RestoreSource } from '../../base/archive-types.js'
 import type { NodeId } from '../../base/node-id.js'
-import { firstProtocolVersion } from '../../base/protocol.js'
+import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
 import type { InitialRestore } from '../../engine/service/restore-gate.js'
 import { metaGroup } from '../../kv/codec/command.js'
@@ -122,7 +122,7 @@ export interface ClusterMap {
   readonly replicas: number
   readonly nodes: readonly MapNode[]
   readonly groups: readonly ClusterGroup[]
-  /** The protocol version that all nodes support. If absent, it is the first version. */
+  /** The protocol version that a node must support. If absent, it is the first version. Use `protocolVersionOf`. */
   readonly protocolVersion?: number
   /**
    * The timers that all nodes use. A cluster of 0.1.0-preview has none until the first node of a later release
@@ -201,14 +201,19 @@ export interface BootstrapOptions {
   readonly restoreFrom?: string | RestoreSource | undefined
 }
 
-/** Returns the protocol version that the cluster has reached. */
+/** Returns the protocol version at which the cluster runs. */
 export function protocolVersionOf({ protocolVersion = firstProtocolVersion }: ClusterMap): number {
-  return protocolVersion
+  return Math.max(protocolVersion, protocol.oldest)
 }
 
-/** Raises the cluster's protocol version, and never lowers it. */
-export function withVersionAtLeast(map: ClusterMap, protocolVersion: number): ClusterMap {
-  return protocolVersion > protocolVersionOf(map) ? { ...map, protocolVersion } : map
+/** Whether the map still admits members that this release refuses. */
+export function isOutdated({ protocolVersion = firstProtocolVersion }: ClusterMap): boolean {
+  return protocolVersion < protocol.oldest
+}
+
+/** Records the version at which the cluster runs, or `version` if that is higher. */
+export function withVersionAtLeast(map: ClusterMap, version = protocol.oldest): ClusterMap {
+  return { ...map, protocolVersion: Math.max(version, protocolVersionOf(map)) }
 }
 
 /** Whether shards may move to a group: it is a data group that has started and is not closing. */

@@ -41,7 +41,7 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
   const placement = options.groups !== undefined ? undefined : nodes.length > replicas ? 'spread' : 'gathered'
   const groupsForNodes = Math.min(Math.floor((defaultGroups * nodes.length) / replicas), nodes.length, shards)
   const groupCount = options.groups ?? Math.max(minGroups, groupsForNodes)
-  // The layout for an explicit `groups` is part of the hash that earlier releases compute, so it must not change.
+  // The layout for an explicit `groups` is part of the hash that data directories hold, so it must not change.
   const firstOf = (index: number) => (placement ? Math.floor((index * nodes.length) / groupCount) : index)
   const count = Math.min(replicas, sorted.length)
   const membersFrom = (first: number) =>

@@ -10,6 +10,7 @@ import { onlyTimers, type Timers } from '../../base/timers.js'
 import {
   type ClusterGroup,
   type ClusterMap,
+  isOutdated,
   type MapNode,
   protocolVersionOf,
   withVersionAtLeast,
@@ -39,7 +40,7 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
     known.directoryId === node.directoryId &&
     known.zone === node.zone &&
     (known.maxProtocolVersion ?? firstProtocolVersion) === maxProtocolVersion
-  if (isUnchanged && isTimed) return null
+  if (isUnchanged && isTimed && !isOutdated(map)) return null
   if (known === undefined && map.nodes.length >= maxNodes)
     throw new InvalidArgumentError(
       `The cluster already has the maximum of ${maxNodes} nodes: remove one before adding another`,
@@ -172,7 +173,7 @@ export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
   return { ...map, epoch: map.epoch + 1, nodes }
 }
 
-/** Raises the cluster's protocol version to the highest one that all nodes support. */
+/** Raises the cluster's protocol version to the highest one that all nodes support. Outdated nodes are shut out. */
 function withProtocolVersion(map: ClusterMap): ClusterMap {
   const protocolVersion = Math.min(
     ...map.nodes.map(({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion),

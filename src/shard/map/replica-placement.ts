@@ -5,12 +5,11 @@
  * 1. A drained node is never chosen, and an absent or avoided node last. A working replica in a crowded zone is worth
  *    more than one that cannot catch up.
  * 2. Among the others, the zone that the group uses least comes first, and then the node with the fewest replicas.
- * 3. A node without a zone shares it with no other node. Below `zoneProtocolVersion`, no node counts as having one.
+ * 3. A node without a zone shares it with no other node.
  */
 
 import type { NodeId } from '../../base/node-id.js'
-import { zoneProtocolVersion } from '../../base/protocol.js'
-import { type ClusterMap, type MapNode, protocolVersionOf } from './cluster-map.js'
+import type { ClusterMap, MapNode } from './cluster-map.js'
 
 export const noNodes: ReadonlySet<NodeId> = new Set()
 
@@ -19,7 +18,6 @@ export class Zones {
   readonly #byNode = new Map<NodeId, string>()
 
   constructor(map: ClusterMap) {
-    if (protocolVersionOf(map) < zoneProtocolVersion) return
     for (const { id, zone } of map.nodes) if (zone !== undefined) this.#byNode.set(id, zone)
   }
 

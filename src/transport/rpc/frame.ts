@@ -17,7 +17,7 @@ import { Buffer } from 'node:buffer'
 
 import { crc32Of } from '../../base/checksum.js'
 import { CorruptionError } from '../../base/errors.js'
-import { firstProtocolVersion } from '../../base/protocol.js'
+import { protocol } from '../../base/protocol.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
 
 /** The ASCII codes of `Qu`, for quorate. */
@@ -53,7 +53,7 @@ export const SystemChannel = {
 /**
  * Encodes the header of every frame that a node sends. `version` is its cluster's protocol version (base/protocol.ts).
  */
-export function encodeHeader(clusterId: Uint8Array, nodeId: string, version = firstProtocolVersion): Buffer {
+export function encodeHeader(clusterId: Uint8Array, nodeId: string, version = protocol.oldest): Buffer {
   const id = Buffer.from(nodeId, 'utf8')
   const header = Buffer.alloc(fixedHeaderBytes + id.length)
   header.writeUInt16BE(frameMagic, 0)

@@ -13,7 +13,8 @@
  * 5. An address locates a node but does not identify it. Every response (a reply, an acknowledgement, a refusal) names
  *    what it responds to, because it may arrive from an address other than the one that was sent to.
  * 6. Only the Messenger that opened a transport closes it.
- * 7. A member accepts only responses from a cluster whose protocol version is newer than this release supports.
+ * 7. A member accepts only responses from a cluster whose protocol version is newer than this release supports,
+ *    and no Raft message from one that is older. Older members ignore its frames in turn, by the first rule.
  * 8. An authenticated node cannot pose as another node. A client with restricted permissions may send only requests to
  *    the store, which enforces those permissions, and call the client methods.
  * 9. A request that reaches a node while it starts or closes fails with a transient error, so its caller retries it.
@@ -21,7 +22,7 @@
 
 import { CorruptionError, InvalidArgumentError, messageOf, RefusedError } from '../../base/errors.js'
 import { oneLine } from '../../base/printable.js'
-import { firstProtocolVersion } from '../../base/protocol.js'
+import { describeOlderPeer, protocol } from '../../base/protocol.js'
 import { transportsInUse } from '../portable.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 import { minFrameBytes } from '../transport.js'
@@ -77,7 +78,7 @@ export class Messenger implements MessengerFace {
   readonly #onHandlerError: (error: unknown, context: string) => void
   readonly #peerListeners: PeerListener[] = []
   readonly #role: 'member' | 'client'
-  #protocolVersion = firstProtocolVersion
+  #protocolVersion = protocol.oldest
   #state: 'new' | 'open' | 'closed' = 'new'
   #ownsTransport = false
   /** The latest Raft messages that wait for `release`; null unless the node is held. */
@@ -424,12 +425,7 @@ export class Messenger implements MessengerFace {
   }
 
   #handleSection(peer: Peer, reader: FrameReader, channel: number, trust: Trust): void {
-    if (channel >= 16) {
-      const handler = this.#handlers[channel]
-      if (handler === undefined) this.#unknownChannel(peer, channel)
-      else handler(peer.sender, reader.rest())
-      return
-    }
+    if (channel >= 16) return this.#deliver(peer, channel, reader.rest())
     switch (channel) {
       case SystemChannel.chunk:
         this.#traffic.receiveChunk(peer, reader, {
@@ -449,6 +445,15 @@ export class Messenger implements MessengerFace {
     }
   }
 
+  #deliver(peer: Peer, channel: number, body: Uint8Array): void {
+    const handler = this.#handlers[channel]
+    if (handler === undefined) return this.#unknownChannel(peer, channel)
+    // Only Raft messages show an older member: clients and joining nodes of 0.4.0 put version 1 into their frames too.
+    if (channel !== Channel.raft || peer.protocolVersion >= protocol.oldest) return handler(peer.sender, body)
+    this.counters.wrongProtocol++
+    this.#refusals.report('wrong-protocol', peer, () => describeOlderPeer(`node ${peer.sender.nodeId}`))
+  }
+
   #notAllowed(peer: Peer, channel: number): void {
     this.counters.notAllowed++
     this.#refusals.report('not-allowed', peer, () => `channel ${channel} is not allowed for clients`)
@@ -461,9 +466,8 @@ export class Messenger implements MessengerFace {
       return
     }
     if (channel >= 16) {
-      const handler = isSameCluster(trust) ? this.#handlers[channel] : undefined
-      if (handler === undefined) this.#unknownChannel(peer, channel)
-      else handler(peer.sender, body)
+      if (isSameCluster(trust)) this.#deliver(peer, channel, body)
+      else this.#unknownChannel(peer, channel)
       return
     }
     if (!this.#requests.handleSection(peer, FrameReader.fromBody(body), channel, !isSameCluster(trust)))

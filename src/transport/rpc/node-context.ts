@@ -27,11 +27,8 @@ export interface Query<Response> extends RequestOptions {
   readonly responderOf?: (response: Response) => NodeId | undefined
 }
 
-/**
- * Why a query has no response: the node runs a release without the method, it does not permit this client to ask, or
- * no valid response came from it in time.
- */
-export type QueryFailure = 'unsupported' | 'forbidden' | 'silent'
+/** Why a query has no response: the node does not permit this client to ask, or no valid response came in time. */
+export type QueryFailure = 'forbidden' | 'silent'
 
 export type QueryOutcome<Response> =
   | { readonly node: NodeId; readonly response: Response; readonly failure?: undefined }
@@ -70,8 +67,7 @@ export async function askNode<Response>(
     return { node, response }
   } catch (error) {
     options.signal?.throwIfAborted()
-    const code = error instanceof QuorateError ? error.code : undefined
-    const failure = code === 'UNKNOWN_METHOD' ? 'unsupported' : code === 'NOT_ALLOWED' ? 'forbidden' : 'silent'
+    const failure = error instanceof QuorateError && error.code === 'NOT_ALLOWED' ? 'forbidden' : 'silent'
     return { node, failure, error }
   }
 }

@@ -22,6 +22,8 @@ export class Peer {
   sender: Sender
   /** The header of the last fully trusted frame. A frame that starts with the same header skips the trust check. */
   lastHeader: Uint8Array | null = null
+  /** The protocol version in that header. */
+  protocolVersion = Number.POSITIVE_INFINITY
   /** Whether the peer was reported as lost because it had no cluster. Its connection stays open meanwhile. */
   isUnjoined = false
   /** The number of pending requests of `Messenger.requestAsStranger` to this peer. */

@@ -30,7 +30,6 @@ import {
   UnavailableError,
 } from '../../base/errors.js'
 import { IdMap } from '../../base/id-map.js'
-import { firstVersionMethods } from '../../base/protocol.js'
 import { whenAborted } from '../../base/signals.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
 import type { Address } from '../transport.js'
@@ -373,9 +372,7 @@ export class Requests {
     }
     const error = readError(reader, peer.address)
     this.#settle(pending)
-    // Nodes of 0.1.0 claim to have no such method until they have started.
-    const isStarting = error.code === 'UNKNOWN_METHOD' && firstVersionMethods.has(pending.method)
-    pending.reject(isStarting ? new UnavailableError(`The node is still starting (${peer.address})`) : error)
+    pending.reject(error)
   }
 
   #onRequest(peer: Peer, reader: FrameReader, openOnly: boolean): void {

@@ -161,6 +161,7 @@ export class TrustPolicy {
       return Trust.newerProtocol
     }
     if (isClient) return Trust.client
+    peer.protocolVersion = reader.protocolVersion
     peer.lastHeader = encodeHeader(peerClusterId, nodeId, reader.protocolVersion)
     return Trust.full
   }

@@ -5,8 +5,7 @@
  * 1. A peer without accepted credentials has no identity, and none of its frames is accepted.
  * 2. Only a node's credentials are accepted from a server, so a client's secret or certificate cannot pose as a node.
  * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
- * 4. Secrets that differ only in surrounding white space or in line ends are the same secret. The exact text is
- *    accepted and preferred too, because releases before 0.2.0 know only that.
+ * 4. Secrets that differ only in surrounding white space or in line ends are the same secret.
  */
 import { constants, createHash, scryptSync } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
@@ -119,9 +118,8 @@ function permissionsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {
 }
 
 interface Secret {
-  readonly exact: string
   /** Without a byte order mark and surrounding white space, and with LF as the line end. */
-  readonly normalized: string
+  readonly text: string
   readonly identity: Identity
   /** Names the option in errors. */
   readonly label: string
@@ -130,13 +128,13 @@ interface Secret {
 function checkSecrets(configured: string | readonly string[] | undefined, label: string, identity: Identity): Secret[] {
   const secrets = typeof configured === 'string' ? [configured] : (configured ?? [])
   if (secrets.length === 0) throw new InvalidArgumentError(`Expected ${label} to be a secret, got none`)
-  return secrets.map((exact) => {
+  return secrets.map((secret) => {
     // The message must never include the secret, even an invalid one.
-    if (typeof exact !== 'string' || exact.length < minSecretLength)
+    if (typeof secret !== 'string' || secret.length < minSecretLength)
       throw new InvalidArgumentError(
-        `Expected ${label} to have at least ${minSecretLength} characters, got ${exact?.length ?? exact}: generate one with \`openssl rand -base64 32\``,
+        `Expected ${label} to have at least ${minSecretLength} characters, got ${secret?.length ?? secret}: generate one with \`openssl rand -base64 32\``,
       )
-    return { exact, normalized: normalize(exact), identity, label }
+    return { text: normalize(secret), identity, label }
   })
 }
 
@@ -153,8 +151,6 @@ class Secrets implements Credentials {
   readonly #accepted = new Map<string, { readonly key: Buffer; readonly identity: Identity }>()
   /** The names of the secrets that this endpoint presents, in order of preference. */
   readonly #ownNames: readonly string[]
-  /** The name to present if the hint lists none of them. A full hint omits normalized secrets. */
-  readonly #fallbackName: string
   readonly #presented = new WeakMap<TLSSocket, string>()
   /**
    * Caches the scrypt output of each secret. One derivation blocks the event loop for about 50 ms, and sixteen would
@@ -173,31 +169,21 @@ class Secrets implements Credentials {
     if (all.length > maxSecrets)
       throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in total, got ${all.length}`)
     const derivedBefore = previous === null ? undefined : previous.#derived
-    const names = new Map<string, string>()
-    const accept = (text: string, identity: Identity): void => {
-      const bytes = derivedBefore?.get(text) ?? scryptSync(text, 'quorate', keyBytes + 6)
+    const accept = ({ text, identity, label }: Secret): string => {
+      const bytes = this.#derived.get(text) ?? derivedBefore?.get(text) ?? scryptSync(text, 'quorate', keyBytes + 6)
       const name = bytes.toString('base64url', keyBytes)
+      if ((this.#accepted.get(name)?.identity ?? identity) !== identity)
+        throw new InvalidArgumentError(
+          `Expected ${label} to be unique, but the same secret appears twice, apart from white space: generate one for each client`,
+        )
       this.#derived.set(text, bytes)
       this.#accepted.set(name, { key: bytes.subarray(0, keyBytes), identity })
-      names.set(text, name)
+      return name
     }
-    for (const { exact, identity, label } of all) {
-      if (names.has(exact))
-        throw new InvalidArgumentError(`Expected ${label} to be unique, but the same secret appears twice`)
-      accept(exact, identity)
-    }
-    // If secrets with different permissions differ only in white space, only their exact texts can tell them apart.
-    const isAmbiguous = ({ normalized, identity }: Secret): boolean =>
-      all.some((other) => other.normalized === normalized && other.identity !== identity)
-    for (const each of all)
-      if (!names.has(each.normalized) && !isAmbiguous(each)) accept(each.normalized, each.identity)
-    const namesOf = (each: Secret): string[] =>
-      (isAmbiguous(each) ? [each.exact] : [each.exact, each.normalized]).map((text) => names.get(text)!)
-    this.#ownNames = own.flatMap(namesOf)
-    this.#fallbackName = namesOf(own[0]!).at(-1)!
+    this.#ownNames = all.map(accept).slice(0, own.length)
     this.serverOptions = {
       ...pskOptions,
-      pskIdentityHint: [...this.#accepted.keys()].slice(0, maxSecrets).join(''),
+      pskIdentityHint: [...this.#accepted.keys()].join(''),
       pskCallback: (socket, name) => {
         this.#presented.set(socket, name)
         return this.#accepted.get(name)?.key ?? null
@@ -213,7 +199,7 @@ class Secrets implements Credentials {
       checkServerIdentity: () => undefined,
       pskCallback: (hint) => {
         const accepted = new Set((hint ?? '').match(new RegExp(`.{${secretNameLength}}`, 'g')))
-        const name = this.#ownNames.find((ownName) => accepted.has(ownName)) ?? this.#fallbackName
+        const name = this.#ownNames.find((ownName) => accepted.has(ownName)) ?? this.#ownNames[0]!
         this.#presented.set(socket, name)
         return { identity: name, psk: this.#accepted.get(name)!.key }
       },

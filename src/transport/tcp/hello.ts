@@ -26,7 +26,7 @@ export interface Hello {
   readonly full?: boolean
   /** Set when the other side's credentials are not accepted. The connection then closes. */
   readonly refused?: boolean
-  /** Why they are not accepted. 0.1.0 neither sends nor reads it. */
+  /** Why they are not accepted. */
   readonly reason?: string | undefined
   /** A random id that is generated each time an endpoint opens. */
   readonly incarnation: Uint8Array

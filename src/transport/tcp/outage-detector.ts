@@ -21,7 +21,7 @@ const minCheckIntervalMs = 200
 const maxOpenProbes = 3
 /** A single lost probe is ordinary packet loss. A link that has recently been slow must lose twice this number. */
 const minLostProbes = 2
-/** Covers the two seconds between the unsolicited pongs of an earlier release. */
+/** Limits the tolerance for a slow link to about two seconds. */
 const maxToleratedChecks = 10
 /** Halves the tolerance in about three seconds of prompt responses. */
 const toleranceDecay = 0.95

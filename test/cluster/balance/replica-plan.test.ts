@@ -1,6 +1,5 @@
 /** Tests the placement of replicas by zone, and the choice of successors, on cluster maps alone. */
 import { expect } from 'chai'
-import { zoneProtocolVersion } from '../../../src/base/protocol.js'
 import { nextMembers } from '../../../src/cluster/balance/placement.js'
 import {
   missingGroups,
@@ -28,16 +27,16 @@ const everybody = ({ nodes }: ClusterMap) => new Set(nodes.map(({ id }) => id))
 const layoutOf = ({ groups }: ClusterMap) => groups.map(({ members }) => members.join(' '))
 
 /** Starts or restarts a node. Its zone defaults to the first letter of its id, and is unset if empty. */
-function started(map: ClusterMap, id: string, zone = id[0], maxProtocolVersion = zoneProtocolVersion): ClusterMap {
+function started(map: ClusterMap, id: string, zone = id[0]): ClusterMap {
   const directoryId = map.nodes.find((node) => node.id === id)?.directoryId ?? 7
-  const next = withNode(map, { id, address: id, directoryId, maxProtocolVersion, ...(zone && { zone }) })
+  const next = withNode(map, { id, address: id, directoryId, ...(zone && { zone }) })
   return decodeClusterMap(encodeClusterMap(next ?? map))
 }
 
-function cluster(list: string, options: BootstrapOptions = {}, version = zoneProtocolVersion): ClusterMap {
+function cluster(list: string, options: BootstrapOptions = {}): ClusterMap {
   const ids = list.split(' ')
   const first = makeClusterMap({ ...options, nodes: ids.map((id) => ({ id, address: id })) })
-  return ids.reduce((map, id) => started(map, id, id[0], version), first)
+  return ids.reduce((map, id) => started(map, id), first)
 }
 
 /** Returns the largest number of the nodes that share a zone. */
@@ -116,13 +115,6 @@ describe('placement by zone', () => {
     const { groups } = withZonesSpread(map, everybody(map))!
     const added = groups.flatMap(({ members }, at) => members.filter((id) => !map.groups[at]!.members.includes(id)))
     expect(added.length).to.be.above(3).and.equal(new Set(added).size)
-  })
-
-  it('waits until every member supports it', () => {
-    const old = cluster('a1 a2 b1 c1', {}, zoneProtocolVersion - 1)
-    const mixed = ['a1', 'a2', 'b1'].reduce((map, id) => started(map, id), old)
-    expect(settled(mixed)).to.equal(mixed)
-    expectBestSpread(settled(started(mixed, 'c1')))
   })
 
   it('spreads nothing to a member that has restarted without a zone, or cannot take replicas', () => {

@@ -80,7 +80,7 @@ class World {
       isPersisting: () => isDeciding,
       isJoining: () => false,
       clusterId: () => own.clusterId!,
-      protocolVersion: () => own.protocolVersion ?? 1,
+      protocolVersion: () => own.protocolVersion ?? protocol.oldest,
       bootstrapRecord: foundation,
       listId: () => own.listId,
       directoryIdOf: () => 0,
@@ -208,7 +208,7 @@ describe('bootstrap', () => {
     await world.end()
   })
 
-  it('adopts the cluster id of an active member of an earlier release', async () => {
+  it('adopts the cluster id of an active member whose directory 0.1.0-preview wrote', async () => {
     const world = new World(2, 3)
     world.folders.set('n2', { incarnation: 7, bindings: new Map(), listId: 'list', clusterId: 'list', role: 'founder' })
     for (const id of world.ids) await world.start(id)
@@ -217,14 +217,14 @@ describe('bootstrap', () => {
     await world.end()
   })
 
-  it('takes the decided protocol version, even if a peer of an earlier release reports none', async () => {
+  it('takes the decided protocol version, even if another peer reports an earlier one', async () => {
     const world = new World(2, 3)
     const active = { listId: 'list', clusterId: 'list', role: 'founder' } as const
-    world.folders.set('n1', { ...active, incarnation: 10, bindings: new Map(), protocolVersion: protocol.latest })
+    world.folders.set('n1', { ...active, incarnation: 10, bindings: new Map(), protocolVersion: protocol.oldest + 1 })
     world.folders.set('n2', { ...active, incarnation: 20, bindings: new Map() })
     for (const id of world.ids) await world.start(id)
     await world.runtime.advance(2000)
-    expect(world.folders.get('n3')).to.include({ role: 'founder', protocolVersion: protocol.latest })
+    expect(world.folders.get('n3')).to.include({ role: 'founder', protocolVersion: protocol.oldest + 1 })
     await world.end()
   })
 

@@ -1,8 +1,8 @@
 /** Tests the digests of whole nodes in simulated time: their common index, failures, limits and rate. */
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
-import { CorruptionError, RefusedError } from '../../../src/base/errors.js'
-import { checkCanCompare, type GroupDigests } from '../../../src/cluster/check/replica-digests.js'
+import { CorruptionError } from '../../../src/base/errors.js'
+import type { GroupDigests } from '../../../src/cluster/check/replica-digests.js'
 import {
   type DigestResponse,
   DigestStep,
@@ -334,11 +334,4 @@ describe('digests of simulated nodes', () => {
       await cluster.step('a', 'one', DigestStep.verify)
       expect(reasonOf(await cluster.step('a', 'one', DigestStep.compute))).to.match(/out of order/)
     }))
-
-  it('are refused below protocol version 2', () => {
-    expect(() => checkCanCompare(1))
-      .to.throw(RefusedError, /needs protocol version 2, but the cluster is at version 1: upgrade all its nodes/)
-      .with.property('code', 'WRONG_PROTOCOL')
-    checkCanCompare(2)
-  })
 })

@@ -8,9 +8,7 @@ import { openNode, type QuorateError } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { flipBitInTables, listTables, tablesOf, withLevel } from '../../engine/support/state-damage.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
-import { failureOf, until } from '../../support/conditions.js'
-import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { type Build, currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { failureOf } from '../../support/conditions.js'
 
 describe('cluster.check', () => {
   it('works right after the bootstrap, and leaves the store empty for scans, backups and a restore', () =>
@@ -74,36 +72,6 @@ describe('cluster.check', () => {
       for (const table of await listTables(location))
         expect((await readFile(table)).includes(value.subarray(40)), table).to.equal(false)
     }))
-
-  it('is refused while a node runs 0.1.0, and the background check starts after its upgrade', async function () {
-    const old = await releasedBuild(this, releaseCommits['0.1.0'])
-    await withTempDirectory(async (directory) => {
-      const nodes = (await freePorts(2)).map((port, at) => ({ id: `n${at}`, address: `127.0.0.1:${port}` }))
-      const start = (build: Build, at: number, options = {}) => {
-        const { id, address } = nodes[at]!
-        const transport = build.tcp({ listen: address })
-        return build.openNode({
-          id,
-          location: join(directory, id),
-          transport,
-          bootstrap: { nodes, groups: 2 },
-          ...options,
-        })
-      }
-      const often = { checkIntervalMs: 1000 }
-      await using node = await start(currentBuild, 0, often)
-      {
-        await using _earlier = await start(old, 1)
-        await node.cluster.transfer(0, 'n0', { timeoutMs: 60_000 })
-        const dueMs = performance.now() + 1.5 * often.checkIntervalMs
-        do expect(await failureOf(node.cluster.check())).to.include({ code: 'WRONG_PROTOCOL' })
-        while (performance.now() < dueMs && (await node.kv.put('key', 'value')))
-        expect(node.status().checks).to.deep.include({ last: null, running: [], revision: 0 })
-      }
-      await using _upgraded = await start(currentBuild, 1, often)
-      await until(() => node.status().checks!.last?.outcome === 'equal')
-    })
-  })
 
   it('is not allowed for a restricted client', async () => {
     const [secret, readerSecret] = ['s'.repeat(32), 'r'.repeat(32)]

@@ -1,9 +1,7 @@
-/** Tests where a cluster without `bootstrap.groups` keeps its shards, with real nodes of this and earlier releases. */
-import { createWriteStream } from 'node:fs'
+/** Tests where a cluster without `bootstrap.groups` keeps its shards, with real nodes. */
 import { expect } from 'chai'
-import type { MemberOptions, Node } from '../../../src/index.js'
+import type { Node } from '../../../src/index.js'
 import { until } from '../../support/conditions.js'
-import { type Build, currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { type Site, withSite } from '../../support/site.js'
 
 const ids = ['a', 'b', 'c']
@@ -25,19 +23,11 @@ function untilShardCounts(node: Node, counts: number[]): Promise<void> {
   )
 }
 
-async function open(site: Site, build: Build, id: string, options: Partial<MemberOptions>): Promise<Node> {
-  if (build === currentBuild) return site.open(id, options)
-  const transport = build.tcp({ listen: site.address(id) })
-  const node = await build.openNode({ id, location: site.location(id), transport, ...options })
-  site.nodes.set(id, node)
-  return node
-}
-
 /** Bootstraps a, b and c, writes the keys, and resolves to a. */
-async function start(site: Site, builds = ids.map(() => currentBuild), shards?: number): Promise<Node> {
+async function start(site: Site, shards?: number): Promise<Node> {
   await site.assignAddresses(...ids, 'd')
   const bootstrap = { nodes: site.list(...ids), shards }
-  const nodes = await Promise.all(ids.map((id, at) => open(site, builds[at]!, id, { bootstrap })))
+  const nodes = await Promise.all(ids.map((id) => site.open(id, { bootstrap })))
   await Promise.all(nodes.map(writeKeys))
   return nodes[0]!
 }
@@ -64,7 +54,7 @@ describe('a cluster with the default groups', () => {
 
   it('spreads its shards when a fourth node joins, and gathers them when a node leaves', () =>
     withSite(async (site) => {
-      const a = await start(site, undefined, 8)
+      const a = await start(site, 8)
       expect(shardCounts(a)).to.deep.equal([8, 0])
       await using watch = a.kv.watch({ prefix: 'key/' })
       await watch.ready
@@ -84,7 +74,7 @@ describe('a cluster with the default groups', () => {
 
   it('lets a program name group 2', () =>
     withSite(async (site) => {
-      const a = await start(site, undefined, 8)
+      const a = await start(site, 8)
       await a.cluster.transfer(2, 'b')
       await a.cluster.moveShard(0, 2)
       await untilShardCounts(a, [7, 1])
@@ -93,59 +83,17 @@ describe('a cluster with the default groups', () => {
       await expectKeys(a)
     }))
 
-  for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0']])
-    describe(`beside release ${commit}`, () => {
-      let old: Build
-      before(async function () {
-        old = await releasedBuild(this, commit)
-      })
-
-      it('serves a client of that release', () =>
-        withSite(async (site) => {
-          await start(site)
-          await using client = await old.openNode({ role: 'client', transport: old.tcp(), seeds: [site.address('a')] })
-          expect(shardCounts(client)).to.deep.equal([64, 0])
-          await expectKeys(client)
-          await writeKeys(client)
-        }))
-
-      it('bootstraps with the placement of that release if one initial member runs it', () =>
-        withSite(async (site) => {
-          await start(site, [currentBuild, old, currentBuild])
-          for (const node of site.nodes.values()) {
-            expect(shardCounts(node)).to.deep.equal([32, 32])
-            await expectKeys(node)
-          }
-        }))
-
-      // 0.1.0 has no `restoreFrom`.
-      for (const holder of commit === releaseCommits['0.2.0'] ? ['old', 'new'] : [])
-        it(`bootstraps from a backup that only the ${holder} release has`, () =>
-          withSite(async (site) => {
-            const restoreFrom = site.location('backup')
-            await (await start(site, [old, old, old])).cluster.backup(createWriteStream(restoreFrom))
-            for (const id of ids) await site.wipe(id)
-            const opening = ids.map((id) =>
-              open(site, id === 'b' ? old : currentBuild, id, {
-                bootstrap: { nodes: site.list(...ids), ...(id === (holder === 'old' ? 'b' : 'a') && { restoreFrom }) },
-              }),
-            )
-            for (const node of await Promise.all(opening)) await expectKeys(node)
-          }))
-
-      it('keeps its placement in an upgrade, and readmits a wiped and a removed member with unchanged options', () =>
-        withSite(async (site) => {
-          await start(site, [old, old, old])
-          const bootstrap = { nodes: site.list(...ids) }
-          await site.close(...ids)
-          await site.wipe('c')
-          const [a] = await Promise.all(ids.map((id) => site.open(id, { bootstrap })))
-          await until(() => site.isReplicatedOn(...ids))
-          await site.wipe('c')
-          await a!.cluster.remove('c')
-          await until(() => site.isReplicatedOn('a', 'b'))
-          await expectKeys(await site.open('c', { bootstrap }))
-          for (const node of site.nodes.values()) expect(shardCounts(node)).to.deep.equal([32, 32])
-        }))
-    })
+  it('keeps an earlier placement without its option, and readmits a wiped member', () =>
+    withSite(async (site) => {
+      await site.assignAddresses(...ids)
+      const bootstrap = { nodes: site.list(...ids) }
+      const [first] = await Promise.all(ids.map((id) => site.open(id, { bootstrap: { ...bootstrap, groups: 2 } })))
+      await writeKeys(first!)
+      await site.close(...ids)
+      await site.wipe('c')
+      const [a] = await Promise.all(ids.map((id) => site.open(id, { bootstrap })))
+      await until(() => site.isReplicatedOn(...ids))
+      await expectKeys(a!)
+      for (const node of site.nodes.values()) expect(shardCounts(node)).to.deep.equal([32, 32])
+    }))
 })

@@ -10,9 +10,9 @@ import { fromKv, type MemberOptions, type Node, toArray } from '../../../src/ind
 import { toMetrics } from '../../../src/status/metrics.js'
 import { toPage } from '../../../src/status/page.js'
 import { describeReleases } from '../../../src/status/releases.js'
-import { failureOf, until } from '../../support/conditions.js'
+import { failureOf } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { makeNextRelease, type Release } from '../../support/releases.js'
 
 const { version: thisRelease } = JSON.parse(readFileSync(packageFileUrl('package.json'), 'utf8'))
@@ -102,40 +102,33 @@ describe('the first protocol version of a cluster', () => {
       expect((error as Error).message).to.include('waiting for initial member b')
     }))
 
-  const earlier = [
-    ['0.1.0', 1],
-    ['0.2.0', 2],
-    ['0.3.0', 3],
-  ] as const
-  for (const [release, version] of earlier)
-    for (const oldId of ['a', 'c'])
-      it(`suits an initial member ${oldId} of ${release}, whose release the status names`, async function () {
-        const old = await releasedBuild(this, releaseCommits[release])
-        await withMembers(ids, async (start) => {
-          const nodes = await Promise.all(ids.map((id) => start(id, id === oldId ? old : currentBuild)))
-          await Promise.all(nodes.map(({ kv, id }) => kv.put(id, 'value', patient)))
-          const b = nodes[1]!
-          await until(() => b.status().protocolVersion === version)
-
-          const status = await b.clusterStatus(patient)
-          expect(status.protocolVersion).to.equal(version)
-          expect(status.nodes.map(({ status }) => [status?.release, status?.maxProtocolVersion])).to.deep.equal(
-            ids.map((id) => (id === oldId ? [release, version] : [thisRelease, protocol.latest])),
-          )
-          expect(describeReleases(status.nodes)).to.have.members([
-            `release ${release}: ${oldId}`,
-            `release ${thisRelease}: ${ids.filter((id) => id !== oldId).join(', ')}`,
-          ])
-          expect(toMetrics(b.status()))
-            .to.include(`quorate_build_info{release="${thisRelease}",protocol="${protocol.latest}"} 1\n`)
-            .and.include(`quorate_cluster_protocol_version ${version}\n`)
-          expect(toPage({ ...status, nodeId: 'b', locks: [], moreLocks: 0, locksFailure: null }, '', 0))
-            .to.include(`<td>${release}</td>`)
-            .and.include(`uses protocol version ${version}.`)
-
-          await nodes[ids.indexOf(oldId)]!.close()
-          await start(oldId)
-          await useAllFeatures(b)
-        })
+  for (const oldId of ['a', 'c'])
+    it(`suits an initial member ${oldId} of the last release, which the status names`, async function () {
+      const old = await releasedBuild(this, releaseCommits[lastRelease])
+      await withMembers(ids, async (start) => {
+        const nodes = await Promise.all(ids.map((id) => start(id, id === oldId ? old : currentBuild, inThisThread)))
+        for (const node of nodes) await useAllFeatures(node)
+        const b = nodes[1]!
+        const status = await b.clusterStatus(patient)
+        expect(status.protocolVersion).to.equal(protocol.oldest)
+        expect(status.nodes.map(({ status }) => [status?.release, status?.maxProtocolVersion])).to.deep.equal(
+          ids.map((id) => (id === oldId ? [lastRelease, protocol.oldest] : [thisRelease, protocol.latest])),
+        )
+        expect(toMetrics(b.status()))
+          .to.include(`quorate_build_info{release="${thisRelease}",protocol="${protocol.latest}"} 1\n`)
+          .and.include(`quorate_cluster_protocol_version ${protocol.oldest}\n`)
+        expect(toPage({ ...status, nodeId: 'b', locks: [], moreLocks: 0, locksFailure: null }, '', 0))
+          .to.include(`<td>${lastRelease}</td>`)
+          .and.include(`uses protocol version ${protocol.oldest}.`)
       })
+    })
+
+  it('is described with a line for each release', () => {
+    const nodes = ids.map((id) => ({ id, status: { release: id === 'b' ? '9.0.0' : '8.0.0' } }))
+    expect(describeReleases([...nodes, { id: 'd', status: null }])).to.deep.equal([
+      'release 8.0.0: a, c',
+      'release 9.0.0: b',
+      'release unknown: d',
+    ])
+  })
 })

@@ -1,7 +1,6 @@
 /** Tests requests that reach a real node while it loads its replicas, and while it closes. */
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
-import { firstVersionMethods } from '../../../src/base/protocol.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { Engine } from '../../../src/engine/engine.js'
 import { Incarnations } from '../../../src/engine/incarnations.js'
@@ -10,6 +9,15 @@ import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withSite } from '../../support/site.js'
+
+const methods = [
+  ...['describe', 'found', 'agree', 'introduce', 'status', 'survey-groups', 'transfer-leadership'],
+  ...['prepare-replica', 'destroy-replica', 'is-member', 'move-step', 'move-look', 'move-reports'],
+  ...['open', 'chunk', 'close'].map((name) => `snapshot-${name}`),
+  ...['hold', 'propose', 'open', 'chunk', 'close'].map((name) => `backup-${name}`),
+  ...['start', 'follow', 'cancel', 'report', 'source', 'input'].map((name) => `mapreduce.${name}`),
+  ...['describe', 'task', 'beat', 'read', 'end', 'adopt', 'copy'].map((name) => `mapreduce.${name}`),
+]
 
 /** A point at which a node waits until the test lets it pass. */
 class Gate {
@@ -38,7 +46,7 @@ describe('a node that is starting or closing', () => {
       const caller = new Messenger({ transport: tcp(), runtime: systemRuntime, clusterId, nodeId: 'caller' })
       const callAll = async () => {
         const request = (method: string) => failureOf(caller.request(site.address('b'), method, new Uint8Array(0)))
-        return (await Promise.all([...firstVersionMethods].map(request))) as (QuorateError | undefined)[]
+        return (await Promise.all(methods.map(request))) as (QuorateError | undefined)[]
       }
       const expectTransient = async (reason: RegExp) => {
         for (const error of await callAll()) {

@@ -10,14 +10,16 @@ import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../../
 
 const ids = ['a', 'b', 'c']
 const groups = [0, 1, 2]
+/** As it is read from a file. */
+const security = { secret: 'the secret of a cluster that is upgraded\n' }
 
 describe(`a cluster of a real build of the last release, ${lastRelease}`, () => {
-  it('is upgraded under load, and serves clients of both builds throughout', async function () {
+  it('is upgraded under load, lets a node go back, and serves clients of both builds throughout', async function () {
     const old = await releasedBuild(this, releaseCommits[lastRelease])
-    await ProxiedCluster.run(ids, async (cluster) => {
+    const upgrade = async (cluster: ProxiedCluster) => {
       await Promise.all(ids.map((id) => cluster.start(id, old)))
-      const oldClient = await cluster.openClient({}, old)
-      const newClient = await cluster.openClient({}, currentBuild)
+      const oldClient = await cluster.openClient(security, old)
+      const newClient = await cluster.openClient(security, currentBuild)
       const shared = new SharedState()
       await Promise.all(shared.fixedKeys.map((key) => oldClient.kv.put(key, key)))
       const workloads = await Promise.all([
@@ -38,11 +40,12 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
 
       try {
         await expectService()
-        for (const id of ids) {
+        const steps = [['a', currentBuild], ['a', old], ...ids.map((id) => [id, currentBuild] as const)] as const
+        for (const [id, build] of steps) {
           await newClient.cluster.checkStop(id, { wait: true, ...patient })
           await cluster.stop(id)
           if (id === 'a') expect(await newClient.cluster.checkStop('b')).to.include({ isSafe: false })
-          const upgraded = await cluster.start(id, currentBuild)
+          const upgraded = await cluster.start(id, build)
           await upgraded.ready(patient)
           for (const group of groups) await oldClient.cluster.transfer(group, id, patient)
           await expectService()
@@ -51,6 +54,7 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
       } finally {
         await Promise.allSettled(workloads.map((workload) => workload.close()))
       }
-    })
+    }
+    await ProxiedCluster.run(ids, upgrade, security)
   })
 })

@@ -4,7 +4,6 @@ import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import type { KeyValue, Store, Transaction } from '../../../src/index.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
-import { Router } from '../../../src/shard/router.js'
 import { type Scene, withClient } from '../../shard/client/uplink.js'
 import { gate, text } from './support.js'
 
@@ -79,12 +78,12 @@ describe('a burst on one key', () => {
       expect(numberOf(await kv.get('hot'))).to.equal(1000)
     }, 'a'))
 
-  it('shares commits although the calls wait long for the cluster to support them', () =>
+  it('shares commits although the calls wait long for the node to join its cluster', () =>
     withClient(async ({ kv, cluster, timed }) => {
-      const beforeUpgrade = new Seams()
-      beforeUpgrade.replaceGetter(Router, 'protocolVersion', () => 1)
+      const joining = new Seams()
+      joining.replaceGetter(OperationSender, 'isPaused', () => true)
       const burst = many(1000, () => kv.transaction(addOne))
-      await cluster.runtime.sleep(300).finally(() => beforeUpgrade.remove())
+      await cluster.runtime.sleep(300).finally(() => joining.remove())
       operations = 0
       expect(await timed(burst)).to.be.below(3000)
       expect(operations).to.be.below(4 * 1000)

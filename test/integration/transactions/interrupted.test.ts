@@ -10,7 +10,7 @@ import { type Node, openLocal, type Store, type Transaction } from '../../../src
 import { StepAction } from '../../../src/kv/codec/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { Resolver } from '../../../src/shard/client/transactions/resolver.js'
-import { Router } from '../../../src/shard/router.js'
+import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
 import { exitOf, forkChild } from '../../support/child.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
@@ -370,9 +370,17 @@ describe('an interrupted transaction', () => {
       const reached = gate()
       stall = { action: StepAction.commit, reached: reached.open, resumed: new Promise(() => {}) }
       const first = await openLocal({ location })
-      // Only a local store of 0.2.0 locks its ranges.
+      // Only a local store of 0.2.0 locked its ranges. This one does if a range seems to span several groups.
       const earlier = new Seams()
-      earlier.replaceGetter(Router, 'protocolVersion', () => 2)
+      earlier.replace(TwoPhaseCommit, 'commit', (commit) => {
+        return function (footprint, ...rest) {
+          const ranges = footprint.ranges.map((range) => ({
+            ...range,
+            pages: [...range.pages, { group: 9, index: 0, shards: [] }],
+          }))
+          return commit.call(this, { ...footprint, ranges }, ...rest)
+        }
+      })
       void first.kv.transaction(async (tx) => tx.put('count', `${await tx.count()}`))
       await reached.opened.finally(() => earlier.remove())
       await first.close()

@@ -17,7 +17,7 @@ import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { router } from '../support/client-fixture.js'
 
 const { begin, confirm, release } = PinAction
-const emptyReport: PinReport = { index: 1, revisions: [], commits: [], parts: [], resolved: [] }
+const emptyReport: PinReport = { index: 1, revisions: [], timesMs: [], commits: [], parts: [], resolved: [] }
 const shardIn = (group: number) => router.shardsOf(group)[0]!
 
 const ranges = [{ gte: '', lt: null }]

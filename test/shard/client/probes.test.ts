@@ -1,11 +1,9 @@
 /** Links and LeaderSearch with scripted answers, for orders of events that a network rarely produces. */
 import { expect } from 'chai'
-import { relayProtocolVersion } from '../../../src/base/protocol.js'
 import { ReplyStatus } from '../../../src/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
 import { LeaderSearch } from '../../../src/shard/client/leader-search.js'
 import { Links } from '../../../src/shard/client/links.js'
-import { Router } from '../../../src/shard/router.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { ClientFixture, router } from '../support/client-fixture.js'
 
@@ -39,19 +37,13 @@ describe('a silent link that answers again', () => {
 })
 
 describe('a relay for a silent link', () => {
-  class RelayingRouter extends Router {
-    override get protocolVersion(): number {
-      return relayProtocolVersion
-    }
-  }
-
   /** Lets node a fall silent. `answer` answers the latest probe through node b. */
   async function silentLink() {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const probes: number[] = []
     const links = new Links({
       runtime,
-      router: new RelayingRouter(router.map),
+      router,
       localNode: undefined,
       sendProbe: (_node, relay, requestId) => relay === 'b' && probes.push(requestId),
     })

@@ -7,7 +7,12 @@ import { timersOf } from '../../../src/base/timers.js'
 import { mergeReports } from '../../../src/cluster/balance/move-report.js'
 import { ClusterTimers } from '../../../src/cluster/cluster-timers.js'
 import type { MapNode } from '../../../src/shard/map/cluster-map.js'
-import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../../src/shard/map/cluster-map.js'
+import {
+  type BootstrapOptions,
+  type ClusterMap,
+  protocolVersionOf,
+  withVersionAtLeast,
+} from '../../../src/shard/map/cluster-map.js'
 import { type ListedBootstrapOptions, makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { checkNodeId } from '../../../src/shard/map/map-checks.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
@@ -207,7 +212,7 @@ describe('ClusterMap', () => {
       ),
       { numRuns: 200 },
     )
-    const alone = makeClusterMap({ nodes: nodesOf(1) })
+    const alone = withVersionAtLeast(makeClusterMap({ nodes: nodesOf(1) }))
     expect(() => withoutNode(alone, 'n1', null)).to.throw(InvalidArgumentError)
     expect(() => withoutNode(alone, 'n1', 'n2')).to.throw(InvalidArgumentError)
     expect(withoutNode(makeClusterMap({ nodes: nodesOf(2) }), 'n3', null)).to.equal(null)
@@ -216,7 +221,7 @@ describe('ClusterMap', () => {
 
   it('uses the protocol version that all nodes support, never lowers it, and refuses a release below it', () => {
     const founded = makeClusterMap({ nodes: nodesOf(3) })
-    expect(protocolVersionOf(founded)).to.equal(1)
+    expect(protocolVersionOf(founded)).to.equal(protocol.oldest)
     const latest = (id: string, level: number) => ({
       ...founded.nodes.find((node) => node.id === id)!,
       maxProtocolVersion: level,
@@ -225,7 +230,7 @@ describe('ClusterMap', () => {
     const changed = (map: ClusterMap, id: string, level: number) => withNode(map, latest(id, level))!
     const later = protocol.latest + 1
     const two = changed(changed(founded, 'n1', later), 'n2', later + 1)
-    expect(protocolVersionOf(two)).to.equal(1)
+    expect(protocolVersionOf(two)).to.equal(protocol.oldest)
     const three = changed(two, 'n3', later)
     expect(protocolVersionOf(three)).to.equal(later)
     expect(decodeClusterMap(encodeClusterMap(three))).to.deep.equal(three)
@@ -234,6 +239,15 @@ describe('ClusterMap', () => {
     expect(() => withNode(three, latest('n1', 1)))
       .to.throw(RefusedError, `is at protocol version ${later}`)
       .with.property('code', 'WRONG_PROTOCOL')
+  })
+
+  it('shuts out older members with the first announcement, even if it lists one, and the node is unchanged', () => {
+    const first = makeClusterMap({ nodes: nodesOf(2) })
+    const own = { ...first.nodes[0]!, maxProtocolVersion: protocol.latest }
+    const stored = { ...first, protocolVersion: 3, nodes: [own, { ...first.nodes[1]!, maxProtocolVersion: 3 }] }
+    const announced = withNode(stored, own)!
+    expect(announced).to.include({ protocolVersion: protocol.oldest, epoch: stored.epoch + 1 })
+    expect(withNode(announced, own)).to.equal(null)
   })
 
   it('preserves the fields of a later release when it is changed', () => {
@@ -277,7 +291,7 @@ describe('ClusterMap', () => {
           [0, ['n1'], null, null, 'of the meta group'],
           [1, ['n1'], null, null, 'of a group'],
         ],
-        1,
+        protocol.oldest,
         [300, 60],
         null,
         [1, 3],
@@ -357,7 +371,7 @@ describe('ClusterMap', () => {
   it('never replaces its timers; without any, it adopts those of a node and tracks the nodes that may differ', () => {
     const timers = { electionTimeoutMs: 300, heartbeatIntervalMs: 60 }
     const others = { electionTimeoutMs: 900, heartbeatIntervalMs: 90 }
-    const founded = makeClusterMap({ nodes: nodesOf(2) }, timers)
+    const founded = withVersionAtLeast(makeClusterMap({ nodes: nodesOf(2) }, timers))
     expect(withNode(founded, founded.nodes[0]!, others)).to.equal(null)
     expect(withNode(founded, { id: 'n3', address: 'new', directoryId: 7 }, others))
       .to.deep.include({ timers })

@@ -42,11 +42,4 @@ describe('Messenger: a node that is not serving', () => {
     expect(b.handlerErrors).to.deep.equal([])
     await world.runtime.settle(b.messenger.request('a', 'echo', nothing))
   })
-
-  it('is assumed to be starting if it lacks a method that all releases have, as earlier releases do at first', async () => {
-    const world = new World()
-    const [a] = [await world.node('a'), await world.node('b')]
-    const error = await world.failure(a.messenger.request('b', 'move-look', nothing))
-    expect(error).to.be.instanceOf(UnavailableError).and.include({ code: 'UNAVAILABLE', retryable: true })
-  })
 })

@@ -68,7 +68,7 @@ export interface HistoryOptions {
    * accumulate tiny blocks.
    */
   readonly joinBytes: number
-  /** Whether events may have the kinds with an expiry, which earlier releases cannot read. Default: false. */
+  /** Whether events may have the kinds with an expiry, which a local store has only with an archive. Default: false. */
   readonly recordsExpiry?: (() => boolean) | undefined
 }
 
@@ -370,10 +370,10 @@ export class WatchHistory {
     return this.#backlogBytes > (this.#options.maxBacklogBytes?.() ?? 0) || [...this.#shards.values()].some(isReleased)
   }
 
-  /** Like `release`, between two log entries. It requests a flush, because the group may be idle. */
-  releaseLocally(revisions: ReadonlyMap<number, number>): void {
+  /** Shrinks the backlog between two log entries. It requests a flush, because the group may be idle. */
+  shrinkLocally(): void {
     if (this.#options.store.isInstalling) return
-    this.release(revisions)
+    this.release(new Map())
     this.#options.store.flushEventually()
   }
 

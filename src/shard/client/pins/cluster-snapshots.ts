@@ -8,7 +8,6 @@
 
 import type { Reader } from '../../../base/codec.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
-import { pinProtocolVersion } from '../../../base/protocol.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
 import { type ReadKey, readReadResult } from '../../../kv/codec/kv-protocol.js'
 import { PinAction, PinnedForm, PinPurpose, readKeyExpiry } from '../../../kv/codec/pin-protocol.js'
@@ -24,7 +23,7 @@ import {
   snapshotLost,
 } from '../../../kv/snapshots/source.js'
 import { toKeyValue } from '../operations.js'
-import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
+import { awaitCluster } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
 import { encodeCursor } from '../watch-cursor.js'
 import { newPinId, type PinContext } from './pin-attempt.js'
@@ -40,14 +39,10 @@ export class ClusterSnapshots implements SnapshotBackend {
     this.#taker = new PinTaker(context)
   }
 
-  get isSupported(): boolean {
-    return hasProtocolVersion(this.#context, pinProtocolVersion)
-  }
-
   async take(range: TextRange, withCursor: boolean, options: WaitOptions, groups?: ReadonlySet<number>) {
     const { router } = this.#context
     const remaining = stepOptions(this.#context, options)
-    await awaitProtocolVersion(this.#context, pinProtocolVersion, 'Snapshots', remaining)
+    await awaitCluster(this.#context, remaining)
     const ranges = rangesOf(range)
     const all = new Set([range, ...ranges].flatMap((each) => shardsOfRange(each, router.shards)))
     const shards = [...all].filter((shard) => groups?.has(router.groupOf(shard)) ?? true)
@@ -69,7 +64,7 @@ export class ClusterSnapshots implements SnapshotBackend {
 
   async adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource> {
     const remaining = stepOptions(this.#context, options)
-    await awaitProtocolVersion(this.#context, pinProtocolVersion, 'Snapshots', remaining)
+    await awaitCluster(this.#context, remaining)
     if (description.clusterId !== this.#context.router.map.clusterId) throw badSnapshotId('it belongs to another store')
     const source = this.open(description)
     try {

@@ -7,7 +7,6 @@
 
 import { toBytes, toLatin1 } from '../../../base/bytes.js'
 import { CallWindow } from '../../../base/call-window.js'
-import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
 import type { AwaitWithin, UpdateSharing } from '../../../kv/calls/kv-conveniences.js'
 import { Turns } from '../../../kv/calls/turns.js'
@@ -18,7 +17,7 @@ import { runSharedUpdate } from '../../../kv/transactions/run-transaction.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
-import { hasProtocolVersion } from '../protocol-gate.js'
+import { isClusterReady } from '../protocol-gate.js'
 import type { ScanSource } from '../scan.js'
 import { CommitQueues } from './commit-queues.js'
 import { ClusterCoordinator, type CoordinatorContext } from './coordinator.js'
@@ -74,7 +73,7 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
 
   shouldShare(key: KeyLike, isHeldUp: boolean): boolean {
     const { queues } = this.#context
-    if (isHeldUp) return hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
+    if (isHeldUp) return isClusterReady(this.#context)
     return !queues.isEmpty && queues.has(toLatin1(toBytes(key)))
   }
 

@@ -17,7 +17,6 @@
 import { toLatin1 } from '../../../base/bytes.js'
 import type { CallWindow, WindowCall } from '../../../base/call-window.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
-import { sharedCommitProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
 import type { Turn, Turns } from '../../../kv/calls/turns.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import type { Footprint } from '../../../kv/footprint.js'
@@ -37,7 +36,7 @@ import {
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ScanOperation } from '../operations.js'
-import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
+import { awaitCluster, isClusterReady } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
 import { bytesOf, type CommitQueues, type CommitQueuesOptions, maxRoundBytes } from './commit-queues.js'
 import { QueuedCall, type Round } from './commit-round.js'
@@ -98,7 +97,7 @@ export class ClusterCoordinator implements Coordinator {
   }
 
   start(): Promise<void> | null {
-    if (!hasProtocolVersion(this.#context, transactionProtocolVersion)) return this.#awaitCluster()
+    if (!isClusterReady(this.#context)) return this.#awaitCluster()
     if (this.#sharedKey === undefined) return null
     // The key is known to be contended, so the call joins its queue at once, as if it had read and written the key.
     const key = { name: this.#sharedKey, revision: 0, value: null, expiry: undefined }
@@ -107,7 +106,7 @@ export class ClusterCoordinator implements Coordinator {
 
   /** The call's timing begins again afterwards. Otherwise the wait would count as a function too slow to share. */
   async #awaitCluster(): Promise<void> {
-    await awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
+    await awaitCluster(this.#context, this.#remaining)
     this.#window.end()
     this.#window = this.#enterWindow()
   }
@@ -264,10 +263,9 @@ export class ClusterCoordinator implements Coordinator {
   }
 
   #mayShare(footprint: Footprint, runMs: number): boolean {
-    const isSupported = hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
     // Waiting for admission and for reads does not count: it is longest in a burst, when sharing is needed most.
     const isQuick = Number.isFinite(runMs) && this.#window.ownMs() - this.#earlierOwnMs <= maxSharedRunMs
-    return isSupported && this.#roundsLeft > 0 && isQuick && this.#fitsRound(footprint)
+    return this.#roundsLeft > 0 && isQuick && this.#fitsRound(footprint)
   }
 
   /** A scan would not see the writes of the round, and a prediction cannot be prepared in another group. */

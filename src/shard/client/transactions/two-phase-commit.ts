@@ -14,7 +14,6 @@ import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
 import { NoSpaceError, OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
-import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -192,7 +191,7 @@ export class TwoPhaseCommit {
     }
     for (const read of footprint.reads) partOf(read.name).reads.push(read)
     for (const write of footprint.writes) partOf(write.name).writes.push(write)
-    const isOneStep = prepared.size === 0 && !isHomeAlone && router.protocolVersion >= sharedCommitProtocolVersion
+    const isOneStep = prepared.size === 0 && !isHomeAlone
     const scanned = isOneStep ? scannedIn(router.groupOf(home), footprint) : undefined
     for (const range of scanned ? [] : footprint.ranges)
       for (const shard of requests.shardsOf(range)) getOrCreate(prepared, shard, emptyFootprint).ranges.push(range)

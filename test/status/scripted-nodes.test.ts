@@ -1,15 +1,13 @@
-/** Tests the status of a cluster in which some nodes run an earlier release, whose responses are scripted here. */
+/** Tests the status of a cluster whose nodes' responses are scripted here. */
 import { expect } from 'chai'
-import { QuorateError, RefusedError } from '../../src/base/errors.js'
+import { RefusedError } from '../../src/base/errors.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { withDrained } from '../../src/shard/map/node-changes.js'
 import { Router } from '../../src/shard/router.js'
 import { statusOfCluster } from '../../src/status/cluster-status.js'
 import type { NodeStatus } from '../../src/status/node-status.js'
-import { RemoteGroups } from '../../src/status/remote-groups.js'
 import type { MessengerFace } from '../../src/transport/rpc/messenger.js'
-import { until } from '../support/conditions.js'
 
 const ids = ['a', 'b', 'c']
 const map = makeClusterMap({ nodes: ids.map((id) => ({ id, address: id })), groups: 1 })
@@ -24,7 +22,7 @@ function messengerOf(respond: (address: string) => Uint8Array | Error): Messenge
   return { request } as unknown as MessengerFace
 }
 
-/** A report with only the fields of earlier releases. Node `a` leads both groups. */
+/** A report with only the required fields. Node `a` leads both groups. */
 function reportOf(id: string): Uint8Array {
   const role = id === 'a' ? 'leader' : 'follower'
   const groups = [0, 1].map((group) => ({ group, role, term: 1, leader: 'a', voters: ids, learners: [], silent: [] }))
@@ -36,7 +34,7 @@ function statusWith(respond: (address: string) => Uint8Array | Error, router = n
   return statusOfCluster({ messenger: messengerOf(respond), router, nodeId: 'client', runtime: systemRuntime, own }, {})
 }
 
-describe('the status of a cluster with nodes of an earlier release', () => {
+describe('the status of a cluster', () => {
   it('takes draining and the shortage of nodes from the map', async () => {
     const { nodes, problems } = await statusWith(reportOf, new Router(withDrained(map, 'c')!))
     expect(nodes.map(({ drain }) => drain)).to.deep.equal([undefined, undefined, 'draining'])
@@ -44,11 +42,11 @@ describe('the status of a cluster with nodes of an earlier release', () => {
   })
 
   it('has the highest protocol version that a node reports, and the release that it names', async () => {
-    const extras = { a: { protocolVersion: 3 }, b: { protocolVersion: 4, release: '9.0.0' } } as Record<string, object>
+    const extras = { a: { protocolVersion: 4 }, b: { protocolVersion: 5, release: '9.0.0' } } as Record<string, object>
     const { protocolVersion, nodes } = await statusWith((id) =>
       Buffer.from(JSON.stringify({ ...JSON.parse(String(reportOf(id))), ...extras[id] })),
     )
-    expect([protocolVersion, nodes[1]!.status!.release]).to.deep.equal([4, '9.0.0'])
+    expect([protocolVersion, nodes[1]!.status!.release]).to.deep.equal([5, '9.0.0'])
   })
 
   it('does not show a node that refuses a restricted client as dead, even if it leads', async () => {
@@ -57,27 +55,6 @@ describe('the status of a cluster with nodes of an earlier release', () => {
       expect(problems).to.deep.equal([])
       expect(warnings?.join()).to.include(`node ${refusing} does not permit`)
       for (const group of groups) expect(group).to.deep.include({ leader: 'a', responding: ids })
-    }
-  })
-
-  it('assumes that their groups are serving, unless a newer member knows better', async () => {
-    const unknown = new QuorateError('UNKNOWN_METHOD', 'unknown', false)
-    for (const [responses, restoring] of [
-      [{ a: unknown, b: unknown, c: forbidden }, []],
-      [{ a: unknown, b: unknown, c: Uint8Array.of(1, 2) }, [1]],
-    ] as const) {
-      const groups = new RemoteGroups({
-        nodeId: 'client',
-        runtime: systemRuntime,
-        router: new Router(map),
-        links: { check() {}, broken: [] },
-        isLocal: () => false,
-        hasJoined: () => true,
-        messenger: messengerOf((id) => responses[id as keyof typeof responses]),
-      })
-      await until(() => groups.isKnown)
-      groups.close()
-      expect([groups.leaderless, groups.restoring]).to.deep.equal([[], restoring])
     }
   })
 })
