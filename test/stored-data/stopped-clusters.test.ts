@@ -31,8 +31,7 @@ function withMembers(run: (directory: string, open: (id: string) => Promise<Node
 
 /** The snapshot needs a later protocol version than most releases have stored. */
 async function checkUpgraded(node: Node): Promise<void> {
-  const versionOf = async () => (await node.clusterStatus()).protocolVersion
-  await until(async () => (await versionOf()) === protocol.latest, 'the latest protocol version')
+  await until(() => node.status().protocolVersion === protocol.latest, 'the latest protocol version', 90_000, 50)
   await node.kv.put('key 0', 'upgraded')
   await using snapshot = await node.kv.snapshot()
   expect(Buffer.from((await snapshot.get('key 0'))!.value).toString()).to.equal('upgraded')

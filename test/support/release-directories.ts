@@ -1,12 +1,12 @@
 /**
- * Unpacks and opens data directories written by an earlier release (scripts/make-folder-fixture.ts), and compares them
+ * Unpacks and opens data directories written by an earlier release (docs/internals/fixtures.md), and compares them
  * with their expected content.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import type { FixtureContent } from '../../scripts/make-folder-fixture.js'
+import type { FixtureContent } from '../../scripts/fixtures/basic.js'
 import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
 import { unpackDirectory } from './directory-archive.js'
 import { type Build, currentBuild, type Release, releaseCommits } from './released-build.js'
@@ -24,6 +24,8 @@ export const releaseFixtures = [
   'local-killed',
 ] as const
 export type ReleaseFixture = (typeof releaseFixtures)[number]
+
+export const richFixtures = ['cluster-rich', 'local-rich'] as const
 
 export function fixturePath(commit: ReleasedCommit, file: string): string {
   return fileURLToPath(new URL(`../../../test/fixtures/folders/${commit}/${file}`, import.meta.url))
@@ -105,9 +107,9 @@ export async function keysOf(entries: AsyncIterable<{ readonly key: Uint8Array }
   return keys
 }
 
-async function eventsFrom(kv: KV, cursor: string, count: number): Promise<string[]> {
+export async function eventsFrom(kv: KV, cursor: string, count: number, prefix = 'watched'): Promise<string[]> {
   const events: string[] = []
-  for await (const event of kv.watch({ prefix: 'watched', cursor })) {
+  for await (const event of kv.watch({ prefix, cursor })) {
     if (event.type === 'bookmark') continue
     const key = Buffer.from(event.key).toString()
     events.push(event.type === 'put' ? `put ${key} ${Buffer.from(event.value)}` : `delete ${key}`)

@@ -1,10 +1,11 @@
+import { randomBytes } from 'node:crypto'
 import fs, { existsSync, readdirSync, statSync } from 'node:fs'
 import { cp, rm } from 'node:fs/promises'
 import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import type { FixtureContent } from '../../../../scripts/make-folder-fixture.js'
+import type { FixtureContent } from '../../../../scripts/fixtures/basic.js'
 import { directoryKinds, upgradeDirectory } from '../../../../src/engine/storage/directory/upgrade.js'
 import { openLocal, QuorateError } from '../../../../src/index.js'
 import { shardOf } from '../../../../src/kv/sharding.js'
@@ -25,9 +26,15 @@ import {
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
-import { type Build, releaseCommits, releasedBuild } from '../../../support/released-build.js'
+import { releaseCommits } from '../../../support/released-build.js'
 import { newSeed } from '../../../support/seed.js'
-import { checkShardSizes, expectSameRecords, raftLogsOf, recordsOf } from '../../support/upgrade-records.js'
+import {
+  checkShardSizes,
+  type DirectoryRecords,
+  expectSameRecords,
+  raftLogsOf,
+  recordsOf,
+} from '../../support/upgrade-records.js'
 import { type Kind, openAndClose, openInSteps } from '../../support/upgrade-steps.js'
 
 const program = fileURLToPath(new URL('../../support/upgrade-program.js', import.meta.url))
@@ -94,13 +101,12 @@ function withSmallDisk(context: Mocha.Context, run: (disk: SmallDisk) => Promise
 
 /** Adds incompressible keys and values to the database of a local fixture, in the layout of the earlier releases. */
 function addValues(directory: string, count: number, keyBytes: number, valueBytes: number): Promise<void> {
-  const random = new SeededRandom(newSeed(), 'values')
   const operations = Array.from({ length: count }, () => {
-    const key = Buffer.from(`more ${Buffer.from(random.bytes(keyBytes / 2)).toString('hex')}`)
+    const key = Buffer.from(`more ${randomBytes(keyBytes / 2).toString('hex')}`)
     return {
       type: 'put' as const,
       key: Buffer.concat([Buffer.from([0, 1, 0, 0, shardOf(key, 8), 1]), key]),
-      value: Buffer.concat([Buffer.from([2, 1]), random.bytes(valueBytes)]),
+      value: Buffer.concat([Buffer.from([2, 1]), randomBytes(valueBytes)]),
     }
   })
   return withLevel(join(directory, 'local'), (level) => level.batch(operations))
@@ -130,34 +136,14 @@ function checkOpens(name: ReleaseFixture, directory: string, content: FixtureCon
 }
 
 /**
- * After an interrupted migration, the earlier release either refuses the directory, or finds everything and can delete
- * a key that the migration may have copied already. This release then finds the result. Resolves to whether it opened.
+ * Checks that an interrupted migration has changed none of the records that count until its commit. Resolves to whether
+ * it has committed.
  */
-async function checkGoingBack(old: Build, name: ReleaseFixture, root: string, content: FixtureContent, others = 0) {
-  const [deleted, ...entries] = content.entries
-  const error = await failureOf(
-    withStores(
-      name,
-      root,
-      ignore,
-      async (store) => {
-        await checkContent(store, content, others)
-        await store.kv.delete(deleted!.key)
-      },
-      old,
-    ),
-  )
-  if (error !== undefined) {
-    expect(error)
-      .to.be.instanceOf(old.QuorateError)
-      .and.have.property('message')
-      .that.matches(/another version/)
-    expect(
-      (await recordsOf(locationsOf(name, root)[0]!, name.startsWith('local') ? 'local' : 'node')).isMigrated,
-    ).to.equal(true)
-  }
-  if (error === undefined) await checkOpens(name, root, { ...content, entries }, others)
-  return error === undefined
+async function checkIntact(location: string, kind: Kind, old: DirectoryRecords, message?: string): Promise<boolean> {
+  const found = await recordsOf(location, kind)
+  expectSameRecords(found.state, old.state, message)
+  if (!found.isMigrated) expectSameRecords(found.log, old.log, message)
+  return found.isMigrated
 }
 
 describe('an upgrade that is killed', () => {
@@ -175,17 +161,15 @@ describe('an upgrade that is killed', () => {
             if (isInterrupted) expect(existsSync(join(location, guard)), `guard file at step ${step}`).to.equal(true)
             await upgradeDirectory(location, directoryKinds[kind])
             expect(readdirSync(location).sort(), `after step ${step}`).to.deep.equal([...databases, 'owner'].sort())
-            const found = await recordsOf(location, kind)
-            expectSameRecords(found.state, old.state, `after step ${step}`)
-            if (!found.isMigrated) expectSameRecords(found.log, old.log, `after step ${step}`)
+            phases.push(await checkIntact(location, kind, old, `after step ${step}`))
             await checkCompletes(location, `after step ${step}`)
-            phases.push(found.isMigrated)
           }
           const minSteps = {
             [releaseCommits['0.1.0-preview']]: { node: 19, local: 9 },
             [releaseCommits['0.1.0']]: { node: 4, local: 1 },
           }[commit][kind]
           expect(phases.indexOf(true), 'steps before the commit').to.be.above(minSteps)
+          expect(phases.lastIndexOf(false), 'the last step before the commit').to.equal(phases.indexOf(true) - 1)
         }))
     }
 
@@ -210,31 +194,37 @@ describe('an upgrade that is killed', () => {
       }))
   }
 
-  for (const [name, kind] of fixtures) {
-    it(`lets 0.1.0 open the directory until the migration has committed: ${name}`, async function () {
-      const old = await releasedBuild(this, releaseCommits['0.1.0'])
-      await withTempDirectory(async (directory) => {
-        const content = await unpackRelease(name, join(directory, 'killed'), releaseCommits['0.1.0'])
-        let outcomes = ''
-        for await (const { root } of killedAtEachStep(name, kind, join(directory, 'killed')))
-          outcomes += (await checkGoingBack(old, name, root, content)) ? 'opened ' : 'refused '
-        expect(outcomes).to.match(/^(opened ){2,}(refused )+$/)
-      })
-    })
-  }
+  // 0.1.0 could open a directory until its migration had committed, and change what the migration had copied already.
+  it('starts over, and so keeps no copy of a key that was deleted since', () =>
+    withTempDirectory(async (directory) => {
+      const killed = join(directory, 'killed')
+      const content = await unpackRelease('local-closed', killed, releaseCommits['0.1.0'])
+      const [deleted, ...entries] = content.entries
+      let staleCopies = 0
+      for await (const { location } of killedAtEachStep('local-closed', 'local', killed)) {
+        if ((await recordsOf(location, 'local')).isMigrated) break
+        await withLevel(join(location, 'local'), async (level) => {
+          const keys = (await level.keys().all()).filter((key) => Buffer.from(key).toString().endsWith(deleted!.key))
+          const isOld = (key: Uint8Array) => key[2] === 0
+          staleCopies += keys.filter((key) => !isOld(key)).length
+          await level.batch(keys.filter(isOld).map((key) => ({ type: 'del', key })))
+        })
+        await checkOpens('local-closed', location, { ...content, entries })
+      }
+      expect(staleCopies).to.be.above(0)
+    }))
 })
 
 describe('the migration of a directory of 0.1.0 on a full disk', () => {
   for (const [name, kind] of fixtures) {
     it(`fails cleanly at any step, and succeeds once there is space: ${name}`, async function () {
-      const old = await releasedBuild(this, releaseCommits['0.1.0'])
       await withSmallDisk(this, async (disk) => {
         const root = join(disk.location, 'fixture')
         const location = locationsOf(name, root)[0]!
-        const { checkCompletes } = await undisturbed(name, kind, releaseCommits['0.1.0'])
+        const { records, checkCompletes } = await undisturbed(name, kind, releaseCommits['0.1.0'])
         let failures = 0
         for (let step = 1, isFull = true; isFull; step++) {
-          const content = await unpackRelease(name, root, releaseCommits['0.1.0'])
+          await unpackRelease(name, root, releaseCommits['0.1.0'])
           isFull = false
           const error = await failureOf(
             openInSteps(location, kind, step, () => {
@@ -249,7 +239,8 @@ describe('the migration of a directory of 0.1.0 on a full disk', () => {
             expect((error as Error).message).to.match(/no space left|free disk space/i)
             failures++
           }
-          if (!(await checkGoingBack(old, name, root, content))) await checkCompletes(location, `after step ${step}`)
+          await checkIntact(location, kind, records, `after step ${step}`)
+          await checkCompletes(location, `after step ${step}`)
           await rm(root, { recursive: true })
         }
         expect(failures).to.be.above(kind === 'node' ? 3 : 0)
@@ -257,8 +248,7 @@ describe('the migration of a directory of 0.1.0 on a full disk', () => {
     })
   }
 
-  it('fails in the middle of a large copy, and leaves a directory that both releases open', async function () {
-    const old = await releasedBuild(this, releaseCommits['0.1.0'])
+  it('fails in the middle of a large copy, and succeeds once there is space', async function () {
     await withSmallDisk(this, async (disk) => {
       const content = await unpackRelease('local-closed', disk.location, releaseCommits['0.1.0'])
       await addValues(disk.location, 100, 10, 100_000)
@@ -268,7 +258,8 @@ describe('the migration of a directory of 0.1.0 on a full disk', () => {
       expect(error).to.include({ code: 'OPEN_FAILED' })
       expect((error as Error).message).to.match(/could not be converted.*no space left/i)
       await disk.free()
-      expect(await checkGoingBack(old, 'local-closed', disk.location, content, 100)).to.equal(true)
+      expect((await recordsOf(disk.location, 'local')).isMigrated).to.equal(false)
+      await checkOpens('local-closed', disk.location, content, 100)
     })
   })
 
@@ -303,7 +294,9 @@ describe('the disk space of a migrated directory', () => {
         readdirSync(database)
           .filter((name) => name !== 'quorate-ballast')
           .reduce((sum, name) => sum + sizeOf(name), 0)
-      await withStores('local-closed', directory, ignore, () => until(() => usedBytes() < 6_000_000, usedBytes))
+      await withStores('local-closed', directory, ignore, () =>
+        until(() => usedBytes() < 6_000_000, usedBytes, 90_000, 100),
+      )
     }))
 })
 
@@ -323,7 +316,6 @@ describe('the copy of a directory of 0.1.0-preview on a full disk', () => {
       const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
       const message = await withReplaced('statfs', statfs, () => expectRefusal(directory))
       expect(message).to.match(/needs 1[01]\d{5} bytes of free disk space, but only 12288 are available$/)
-      // Earlier releases can still open it.
       expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
       await withReplaced('statfs', silentStatfs, () => checkOpens('local-killed', directory, content))
     }))

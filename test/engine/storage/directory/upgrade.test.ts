@@ -7,7 +7,7 @@ import { createWriteStream, readdirSync, readFileSync } from 'node:fs'
 import { rename, symlink, unlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import type { FixtureContent } from '../../../../scripts/make-folder-fixture.js'
+import type { FixtureContent } from '../../../../scripts/fixtures/basic.js'
 import { Seams } from '../../../../sim/nodes/seams.js'
 import { isMarkedUpToDate } from '../../../../src/engine/storage/directory/format-version.js'
 import { directoryKinds, upgradeDirectory } from '../../../../src/engine/storage/directory/upgrade.js'
@@ -16,7 +16,6 @@ import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { AreaPair } from '../../../../src/engine/storage/state/area-pair.js'
 import { type KV, type Node, openLocal, openNode, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
 import { shardOf } from '../../../../src/kv/sharding.js'
-import { Queue } from '../../../../src/queue/index.js'
 import type { KvClient } from '../../../../src/shard/client/kv-client.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf, until } from '../../../support/conditions.js'
@@ -35,7 +34,7 @@ import {
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
-import { releaseCommits } from '../../../support/released-build.js'
+import { allReleases, releaseCommits } from '../../../support/released-build.js'
 import { checkShardSizes, expectSameRecords, recordsOf, valuesOf } from '../../support/upgrade-records.js'
 import { openAndClose } from '../../support/upgrade-steps.js'
 
@@ -111,7 +110,8 @@ function passesOf(reports: readonly UpgradeProgress[]): string[] {
 
 for (const commit of releases) {
   describe(`the data of release ${commit}`, () => {
-    for (const name of releaseFixtures) {
+    // test/stored-data opens the closed cluster, and the next test compares its records.
+    for (const name of releaseFixtures.filter((each) => each !== 'cluster-closed')) {
       it(`opens whole, by key and by shard, and can be backed up: ${name}`, () =>
         withTempDirectory(async (root) => {
           const directory = join(root, 'fixture')
@@ -121,24 +121,17 @@ for (const commit of releases) {
             databases.add(doneBytes >= 0 && doneBytes <= totalBytes ? database : 'out of range')
             throw new Error('a listener that fails')
           }
-          await withStores(name, directory, onUpgrade, async (store) => {
+          const { revision } = await withStores(name, directory, onUpgrade, async (store) => {
             await checkContent(store, content)
             await checkShardScans(store.kv, content)
             await ('cluster' in store ? store.cluster : store).backup(createWriteStream(join(root, 'backup')))
-            await store.kv.put('key 0', 'written by this release')
+            return store.kv.put('key 0', 'written by this release')
           })
           expect([...databases]).to.have.members([...directoryKinds[kindOf(name)].databases])
           await checkBackup(join(root, 'backup'), content)
           const [first, ...others] = content.entries.filter(({ key }) => key === 'key 0')
           expect(others).to.deep.equal([])
-          const { version, revision } = await withStores(
-            name,
-            directory,
-            unexpected,
-            async ({ kv }) => (await kv.get('key 0'))!,
-          )
-          expect(version).to.equal(first!.version + 1)
-          const changed = { key: 'key 0', value: 'written by this release', version, revision }
+          const changed = { key: 'key 0', value: 'written by this release', version: first!.version + 1, revision }
           await checkAgain(name, directory, {
             ...content,
             entries: content.entries.map((entry) => (entry === first ? changed : entry)),
@@ -224,9 +217,10 @@ for (const commit of releases) {
   })
 }
 
-for (const release of ['0.2.0', '0.3.0'] as const)
+// Their clusters and unfinished work are in test/stored-data.
+for (const release of allReleases.slice(releases.length))
   describe(`a data directory of release ${release}`, () => {
-    for (const name of releaseFixtures) {
+    for (const name of releaseFixtures.filter((each) => !each.startsWith('cluster'))) {
       it(`opens with all its data, and needs no migration: ${name}`, () =>
         withTempDirectory(async (directory) =>
           checkAgain(name, directory, await unpackRelease(name, directory, releaseCommits[release])),
@@ -234,32 +228,19 @@ for (const release of ['0.2.0', '0.3.0'] as const)
     }
   })
 
-for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0'], releaseCommits['0.3.0']] as const) {
-  describe(`the backups, queues and moves of release ${commit}`, () => {
+for (const release of allReleases.slice(1)) {
+  const commit = releaseCommits[release]
+  describe(`the backups and moves of release ${release}`, () => {
     it('restores its backup', () =>
       checkBackup(fixturePath(commit, 'cluster.backup'), contentOf('cluster-closed', commit)))
 
-    for (const name of ['single-killed', 'local-killed'] as const) {
-      it(`runs the queued jobs that are due: ${name}`, () =>
-        withTempDirectory(async (directory) => {
-          const { jobs } = await unpackRelease(name, directory, commit)
-          await withStores(name, directory, ignore, async ({ kv }) => {
-            const queue = new Queue<string>(kv, 'mail')
-            const done: string[] = []
-            const worker = queue.work(({ data }) => done.push(data))
-            await until(async () => (await queue.count()) === 1).finally(() => worker.close())
-            expect(done).to.have.members([...jobs!])
-          })
-        }))
-    }
-
-    it('finishes the moves that were interrupted, and purges what they left behind', () =>
+    it('finishes the moves whose leftovers are in the state, and purges those', () =>
       withTempDirectory(async (directory) => {
         const content = await unpackRelease('single-killed', directory, commit)
         await withStores('single-killed', directory, ignore, async (store) => {
           const { cluster } = store as Node
           for (const key of Object.values(content.moves!)) {
-            await until(async () => (await cluster.explain(key)).target === undefined)
+            await until(async () => (await cluster.explain(key)).target === undefined, key, 90_000, 50)
             const { shard, group } = await cluster.explain(key)
             // A shard can return to a group only after that group has purged it.
             await cluster.moveShard(shard, 3 - group)
