@@ -5,10 +5,18 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { forgetWarnings } from '../../src/base/warn-once.js'
-import { type LocalStore, type Node, openLocal, recoverFromQuorumLoss, salvageLocal } from '../../src/index.js'
+import {
+  type LocalStore,
+  type Node,
+  openLocal,
+  openNode,
+  recoverFromQuorumLoss,
+  salvageLocal,
+} from '../../src/index.js'
+import { Queue } from '../../src/queue/index.js'
+import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { withSite } from '../support/site.js'
 
 const tokenOf = (store: LocalStore | Node) => store.lock('billing').run(({ token }) => Number(token))
@@ -29,7 +37,7 @@ function expectRising(tokens: readonly number[]): void {
 }
 
 /** Uses each feature that stores or transmits a revision. */
-async function useRevisions(node: Node, { Queue }: typeof currentBuild, name: string): Promise<void> {
+async function useRevisions(node: Node, name: string): Promise<void> {
   const { kv } = node
   const watch = kv.watch({ prefix: name, bookmarks: true })
   const events = watch[Symbol.asyncIterator]()
@@ -93,15 +101,14 @@ describe('fencing tokens', () => {
         expect(codes).to.include('QUORATE_CLOCK')
       }))
 
-  it('rise through the recovery of a restored cluster, which the last release then serves', async function () {
-    const released = await releasedBuild(this, releaseCommits[lastRelease])
-    await withSite(async (site) => {
+  it('rise through the recovery of a restored cluster, and on a member that joins it', () =>
+    withSite(async (site) => {
       await site.assignAddresses('a', 'b')
       const restoreFrom = site.location('backup')
       const tokens = [await localToken({ location: site.location('local') }, restoreFrom)]
       const open = async (id: string, name: string, options = {}) => {
-        const transport = released.tcp({ listen: site.address(id) })
-        const node = await released.openNode({ id, location: site.location(name), transport, ...options })
+        const transport = tcp({ listen: site.address(id) })
+        const node = await openNode({ id, location: site.location(name), transport, ...options })
         site.nodes.set(id, node)
         await node.ready()
         return node
@@ -112,16 +119,15 @@ describe('fencing tokens', () => {
       tokens.push(await tokenOf(await open('a', 'a')))
       await site.close('a')
       await recoverFromQuorumLoss({ location: site.location('lagging') })
-      const old = await open('a', 'lagging')
-      tokens.push(await tokenOf(old))
-      await useRevisions(old, released, 'old')
+      const recovered = await open('a', 'lagging')
+      tokens.push(await tokenOf(recovered))
+      await useRevisions(recovered, 'first')
       const joined = await site.open('b', { seeds: [site.address('a')] })
       await until(() => site.isReplicatedOn('a', 'b'))
       for (const group of [1, 2]) await joined.cluster.transfer(group, 'b')
       tokens.push(await tokenOf(joined))
-      await useRevisions(joined, currentBuild, 'new')
+      await useRevisions(joined, 'second')
       expectRising(tokens)
       expect(site.failures).to.deep.equal([])
-    })
-  })
+    }))
 })

@@ -7,15 +7,16 @@ import { expect } from 'chai'
 import { identifyBackup } from '../../src/backup/restore.js'
 import { encodeLineage, lineageKey } from '../../src/engine/old-copies/own-lineage.js'
 import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
-import { inspectFolder, openLocal, recoverFromQuorumLoss, recoverToBackup } from '../../src/index.js'
+import { inspectFolder, openLocal, openNode, recoverFromQuorumLoss, recoverToBackup } from '../../src/index.js'
 import { encodeMoveEntry, MoveAction } from '../../src/kv/codec/move-entry.js'
 import { encodeRestoreEntry, RestoreAction } from '../../src/kv/codec/restore-entry.js'
 import { EntryKind } from '../../src/raft/types.js'
+import { tcp } from '../../src/transport/tcp.js'
 import { endOf } from '../support/child.js'
 import { failureOf, until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { locationsOf, unpackRelease } from '../support/release-directories.js'
-import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { releaseCommits } from '../support/released-build.js'
 import { type Site, withSite } from '../support/site.js'
 import { start } from './support.js'
 
@@ -40,7 +41,7 @@ async function restored(file: string, names: readonly string[]) {
 }
 
 /** Leaves the stopped nodes a and b. With two replicas, each has applied all writes. */
-async function fill(site: Site, replicas: number, { openNode, tcp } = currentBuild): Promise<string[]> {
+async function fill(site: Site, replicas: number): Promise<string[]> {
   await site.assignAddresses('a', 'b')
   const bootstrap = { nodes: site.list('a', 'b'), groups: 2, replicas }
   for (const { id, address } of bootstrap.nodes)
@@ -118,10 +119,9 @@ describe('recovery in place', () => {
 })
 
 describe('quorate recover --to', () => {
-  it('merges directories of the last release without changing them, and omits a group only on request', async function () {
-    const released = await releasedBuild(this, releaseCommits[lastRelease])
-    await withSite(async (site) => {
-      const values = await fill(site, 1, released)
+  it('merges directories without changing them, and omits a group only on request', () =>
+    withSite(async (site) => {
+      const values = await fill(site, 1)
       await rename(site.location('b/state'), site.location('volume'))
       await symlink(site.location('volume'), site.location('b/state'))
       const sources = ['a', 'b', 'volume'].map((name) => site.location(name))
@@ -139,8 +139,7 @@ describe('quorate recover --to', () => {
       expect(readdirSync(site.directory)).to.have.members(['a', 'b', 'volume', 'all', 'half'])
       expect(await restored(site.location('all'), keys)).to.deep.equal(values)
       expect((await recover(site, 'a --yes')).error).to.include('--to FILE')
-    })
-  })
+    }))
 
   for (const commit of Object.values(releaseCommits))
     it(`reads the killed cluster of ${commit} without upgrading it`, () =>

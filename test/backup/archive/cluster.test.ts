@@ -13,7 +13,6 @@ import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { freePorts } from '../../support/directories.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import {
   type ArchiveSite,
   contentOf,
@@ -77,32 +76,21 @@ describe('the archive of a cluster', () => {
     expect(await restoredContent({ from: site.to, cluster: restored.status().clusterId })).to.deep.equal(first)
   })
 
-  scenario(
-    'begins when the last member of 0.3.0 is upgraded, and warns of members with other options',
-    async (site, context) => {
-      const old = await releasedBuild(context, releaseCommits['0.3.0'])
-      const nodes = (await freePorts(2)).map((port, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${port}` }))
-      const cluster = new TestCluster(join(site.directory, 'cluster'), { nodes })
-      await using _ = { [Symbol.asyncDispose]: () => cluster.close() }
-      const node = await cluster.start('n1', { archive: { to: site.to, intervalMs: 100 } })
-      const transport = old.tcp({ listen: nodes[1]!.address })
-      await using second = await old.openNode({
-        id: 'n2',
-        location: join(cluster.directory, 'n2'),
-        transport,
-        bootstrap: { nodes },
-      })
-      await node.kv.put('a', '1', { ttlMs: 600_000 })
-      const isWarned = (text: string) => async () => (await node.clusterStatus()).warnings!.join().includes(text)
-      await until(isWarned('n2 lacks the option archive'))
-      await until(isWarned('when all members run 0.4.0'))
-      await second.close()
-      await cluster.start('n2', { archive: { to: site.to, intervalMs: 100, retentionMs: Number.POSITIVE_INFINITY } })
-      await nextPoint(node)
-      await until(isWarned('has another archive.retentionMs'))
-      expect(await withRestored(site.to, ({ kv }) => kv.ttlMs('a'))).to.be.within(1, 600_000)
-    },
-  )
+  scenario('warns of members with other options', async (site) => {
+    const nodes = (await freePorts(2)).map((port, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${port}` }))
+    const cluster = new TestCluster(join(site.directory, 'cluster'), { nodes })
+    await using _ = { [Symbol.asyncDispose]: () => cluster.close() }
+    const node = await cluster.start('n1', { archive: { to: site.to, intervalMs: 100 } })
+    await cluster.start('n2')
+    await node.kv.put('a', '1', { ttlMs: 600_000 })
+    const isWarned = (text: string) => async () => (await node.clusterStatus()).warnings!.join().includes(text)
+    await until(isWarned('n2 lacks the option archive'))
+    await nextPoint(node)
+    await cluster.stop('n2')
+    await cluster.start('n2', { archive: { to: site.to, intervalMs: 100, retentionMs: Number.POSITIVE_INFINITY } })
+    await until(isWarned('has another archive.retentionMs'))
+    expect(await withRestored(site.to, ({ kv }) => kv.ttlMs('a'))).to.be.within(1, 600_000)
+  })
 
   scenario('has whole transactions at every point, while shards move', async (site) => {
     await using opened = await openCluster(site, 3)

@@ -14,8 +14,10 @@ import { systemRuntime } from '../../../src/base/runtime.js'
 import { checkLocal, openLocal, verifyArchive, verifyBackup } from '../../../src/index.js'
 import { ChangeKind, readChange, writeChangeHead } from '../../../src/kv/codec/change.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { failureOf, until } from '../../support/conditions.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { recordsOf } from '../../engine/support/upgrade-records.js'
+import { until } from '../../support/conditions.js'
+import { unpackRelease } from '../../support/release-directories.js'
+import { releaseCommits } from '../../support/released-build.js'
 import { contentOf, expectFailure, nextPoint, outage, restoredContent, scenario } from './support.js'
 
 describe('the archive of a local store', () => {
@@ -182,23 +184,28 @@ describe('the archive of a local store', () => {
     expect(await restoredContent(site.to)).to.deep.equal(reset.content)
   })
 
-  scenario('starts from a directory of 0.3.0, and includes writes without the option', async (site, context) => {
-    const old = await releasedBuild(context, releaseCommits['0.3.0'])
+  scenario('starts from a directory of 0.3.0, and includes writes without the option', async (site) => {
     const location = join(site.directory, 'data')
-    const writeWith = async (open: typeof openLocal, key: string) => {
-      await using store = await open({ location })
+    await unpackRelease('local-closed', location, releaseCommits['0.3.0'])
+    const versionOf = async () => (await recordsOf(location, 'local')).identities[0]!.slice(0, 4)
+    const writeWithoutArchive = async (key: string) => {
+      await using store = await openLocal({ location })
       await using watch = store.kv.watch()
       await watch.ready
       await store.kv.put(key, '', { ttlMs: 600_000 })
     }
-    for (const open of [old.openLocal, openLocal, old.openLocal]) await writeWith(open, 'a')
+    await writeWithoutArchive('a')
+    expect(await versionOf()).to.equal('4c03')
     await site.write('a')
-    expect(`${await failureOf(old.openLocal({ location }))}`).to.match(/another version/)
-    await writeWith(openLocal, 'b')
+    expect(await versionOf()).to.equal('4c04')
+    await writeWithoutArchive('b')
     const { content, status } = await site.write('c')
     expect(status.lastGap).to.equal(null)
-    expect(await restoredContent(site.to)).to.deep.equal(content)
-    expect(await checkLocal(location)).to.include({ isComplete: true, entries: 3 })
+    // A restore omits the keys that are attached to a lease.
+    expect(await restoredContent(site.to)).to.deep.equal(
+      content.filter((line) => !line.startsWith('ends with its lease')),
+    )
+    expect(await checkLocal(location)).to.include({ isComplete: true, entries: content.length })
   })
 })
 

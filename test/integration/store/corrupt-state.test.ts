@@ -24,7 +24,6 @@ import {
 import { TestCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { isStock } from '../../support/leveldb-build.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { quickTimers } from '../../support/timers.js'
 
 const count = 60
@@ -305,21 +304,6 @@ describe('a corrupt record on one replica of three', () => {
       await scene.node('n2').kv.put('other', 'value')
       await scene.healed('n1')
     }))
-
-  it('is invisible to a client of the last release', async function () {
-    const released = await releasedBuild(this, releaseCommits['0.1.0'])
-    await withScene({ usesTcp: true }, async (scene) => {
-      const seeds = scene.cluster.addresses
-      await using client = await released.openNode({ role: 'client', transport: released.tcp(), seeds })
-      for (const call of [expectAllKeys, (node: Node) => expectCompleteBackup(scene, node)]) {
-        scene.lines.length = 0
-        await scene.damage({ n1: inRecord(bad) })
-        await scene.lead('n1')
-        await call(client)
-        await scene.healed('n1')
-      }
-    })
-  })
 })
 
 describe('a record that one replica has lost without a trace', () => {

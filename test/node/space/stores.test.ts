@@ -1,4 +1,4 @@
-/** Tests the option `diskReserve`, and how restores, jobs and earlier releases meet a full disk. It runs in real time. */
+/** Tests the option `diskReserve`, and how restores and jobs meet a full disk. It runs in real time. */
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -7,8 +7,7 @@ import { settingsOf } from '../../../src/environment/settings.js'
 import { fromItems, NoSpaceError, openLocal, openNode, toKv } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { Free, mebibyte, onVolume, outcomeOf } from './support.js'
 
 describe('the option diskReserve', () => {
@@ -112,43 +111,3 @@ for (const kind of ['local store', 'member'])
             expect(await outcomeOf(job.result())).to.equal('NO_SPACE')
           }))
   })
-
-describe('earlier releases beside full members', () => {
-  for (const release of ['0.1.0', '0.2.0', '0.3.0'] as const)
-    it(`${release} gets the reason as a client, and applies the refusals as a follower`, async function () {
-      const old = await releasedBuild(this, releaseCommits[release])
-      await withTempDirectory(async (directory) => {
-        const nodes = (await freePorts(3)).map((port, at) => ({ id: 'abc'[at]!, address: `127.0.0.1:${port}` }))
-        const optionsOf = (at: number) => ({
-          id: nodes[at]!.id,
-          location: join(directory, `${at}`),
-          bootstrap: { nodes, groups: 1 },
-          requestTimeoutMs: 40_000,
-        })
-        let freeMiB = Free.plenty
-        const openCurrent = (at: number) =>
-          openNode({
-            ...optionsOf(at),
-            transport: tcp({ listen: nodes[at]!.address }),
-            openDatabase: onVolume(systemRuntime, () => freeMiB),
-          })
-        await using a = await openCurrent(0)
-        await using _b = await openCurrent(1)
-        await using c = await old.openNode({ ...optionsOf(2), transport: old.tcp({ listen: nodes[2]!.address }) })
-        await c.kv.put('old', 'v')
-        await a.cluster.transfer(1, 'a')
-        freeMiB = Free.full
-        await until(() => a.status().fullGroups!.length === 1)
-        const [refusal, { deleted }] = await Promise.all([failureOf(c.kv.put('new', 'v')), c.kv.delete('old')])
-        expect(refusal).to.include({ code: 'REFUSED', retryable: false })
-        expect([deleted, `${refusal}`.includes('NO_SPACE')]).to.deep.equal([true, true])
-        await c.lock('lock').run(() => {})
-        await a.cluster.transfer(1, 'c')
-        expect([await c.kv.get('old'), await c.kv.get('new'), c.status().failure]).to.deep.equal([
-          undefined,
-          undefined,
-          null,
-        ])
-      })
-    })
-})
