@@ -3,6 +3,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import ts from 'typescript'
+import { createProgram } from './support/compiler.js'
 import { listSources } from './support/source-rules.js'
 import { unheldPromises } from './support/unheld-promises.js'
 
@@ -58,9 +59,7 @@ describe('floating promises', () => {
   before(() => {
     const { config } = ts.readConfigFile(join(root, 'tsconfig.json'), ts.sys.readFile)
     const { options } = ts.convertCompilerOptionsFromJson(config.compilerOptions, root)
-    const host = ts.createCompilerHost(options)
-    host.readFile = (path) => (path === samplePath ? sample : ts.sys.readFile(path))
-    program = ts.createProgram([...paths, samplePath], options, host)
+    program = createProgram([...paths, samplePath], options, new Map([[samplePath, sample]]))
   })
 
   it('cannot reject: handle the error, or use `inBackground` (src/base/background.ts)', () => {

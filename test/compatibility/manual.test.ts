@@ -9,7 +9,7 @@ import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { diagnostics, modulesOf } from '../docs/support/compile-pages.js'
 import { pages, read } from '../docs/support/pages.js'
 import { createReaderProject } from '../docs/support/reader-project.js'
-import { runPage, setupFileOf, setupOf } from '../docs/support/run-page.js'
+import { setupFileOf, setupOf, usePageRunner } from '../docs/support/run-page.js'
 import { compile } from '../docs/tsdoc/compile.js'
 import { type Example, examplesIn, sourceExamples } from '../docs/tsdoc/extract.js'
 import { run } from '../docs/tsdoc/run.js'
@@ -35,6 +35,7 @@ async function inProject(work: (project: string) => Promise<void>): Promise<void
 
 describe(`the manual of ${lastRelease}`, function () {
   this.timeout(600_000)
+  const runPage = usePageRunner()
   const setups = releasedTexts('.', 'test/docs/setups')
   const sources = releasedTexts('@example', 'src/*.ts')
   const releasedSetupOf = (page: string) => setups.get(setupFileOf(page)) ?? ''
@@ -56,7 +57,7 @@ describe(`the manual of ${lastRelease}`, function () {
         async (exceptions) => {
           const text = amended(page, original, exceptions)
           expect(diagnostics(modulesOf([[page, codeBlocksOf(text)]]))).to.deep.equal([])
-          await inProject((project) => runPage(project, page, text, releasedSetupOf(page)))
+          await runPage(page, text, releasedSetupOf(page))
         },
       ),
     )

@@ -57,6 +57,7 @@ const service = ts.createLanguageService({
     strict: true,
     exactOptionalPropertyTypes: true,
   }),
+  jsDocParsingMode: ts.JSDocParsingMode.ParseNone,
   getScriptFileNames: () => [path],
   getScriptVersion: () => '1',
   getScriptSnapshot: (file) => ts.ScriptSnapshot.fromString(readFile(file) ?? ''),

@@ -223,7 +223,10 @@ describe('the packed package', function () {
     await open()
     rmSync(native, { recursive: true })
     expect(await open().catch(String)).to.include('quorate compile')
-    await run(['npx', 'quorate', 'compile'], project)
+    // Optimization would be most of the cost, and the project's own build has compiled the same code with it.
+    const CXX = join(tempDirectory, 'unoptimized')
+    writeFileSync(CXX, `#!/bin/sh\nexec ${process.env.CXX || 'c++'} "$@" -O0\n`, { mode: 0o755 })
+    await run(['npx', 'quorate', 'compile'], project, { CXX })
     await open()
   })
 

@@ -20,7 +20,10 @@ const specifiers = Object.keys(JSON.parse(read('package.json')).exports)
 
 /** Each major version of Jest has a project of its own inside the application, which provides these tools. */
 const tools = ['typescript@5.9.3', '@types/node@20.19.43', 'vitest@3.2.7', 'vite@7.3.8']
-const jestVersions = ['29.7.0', '30.5.2']
+const latestJest = '30.5.2'
+const jestVersions = ['29.7.0', latestJest]
+/** The modes that CI runs, in the latest Jest. The others combine these with a compiler, or load quorate less often. */
+const usualJestModes = ['CommonJS', 'ES modules and resetModules']
 const tsJest = 'ts-jest@29.4.15'
 /** The thorough suite adds these to the running version. 22.11 is the last one that cannot require an ES module. */
 const nodeVersions = ['20.19.0', '22.11.0', '22.24.0', '24.24.0', '26.15.0']
@@ -32,6 +35,11 @@ const compilations = [
   { module: 'nodenext', moduleResolution: 'nodenext', extensions: ['ts', 'mts'] },
   { module: 'esnext', moduleResolution: 'bundler', extensions: ['mts'] },
 ]
+/**
+ * CI compiles with the two resolutions for which the package has entries of their own: `typesVersions` and the `.d.cts`
+ * files. pack.test.ts checks that the entry points resolve with all of them.
+ */
+const usualModules = ['commonjs', 'node16']
 const strictOptions = {
   target: 'es2020',
   lib: ['es2020'],
@@ -82,7 +90,9 @@ describe('a project with the packed package', function () {
     for (const extension of extensions) write(`${directory}/application.${extension}`, application)
     for (const extension of ['ts', ...extensions]) write(`${directory}/job.${extension}`, job)
     write(`${directory}/checks.ts`, typeChecks)
-    write(`${directory}/tsconfig.json`, { compilerOptions: { ...strictOptions, ...options, skipLibCheck: false } })
+    write(`${directory}/tsconfig.json`, {
+      compilerOptions: { ...strictOptions, ...options, skipLibCheck: false, skipDefaultLibCheck: true },
+    })
     return run([process.execPath, 'node_modules/typescript/bin/tsc', '-p', directory], project)
   }
 
@@ -149,7 +159,8 @@ describe('a project with the packed package', function () {
 
       for (const compilation of compilations) {
         const { module, moduleResolution, extensions } = compilation
-        it(`compiles and runs with module ${module} and moduleResolution ${moduleResolution}`, async () => {
+        const title = `compiles and runs with module ${module} and moduleResolution ${moduleResolution}`
+        it(thorough(title, !usualModules.includes(module)), async () => {
           await once(module, () => compile(compilation))
           for (const extension of extensions.map((source) => source.replace('ts', 'js'))) {
             const results = await resultsOf(`${module}/application.${extension}`, { JOB: `${module}/job.${extension}` })
@@ -168,12 +179,14 @@ describe('a project with the packed package', function () {
             ['--testMatch=**/*.test.mjs', '--resetModules'],
             environmentFor('Jest with ES modules'),
           ],
-        ] as const)
-          it(`passes its tests in Jest ${jest} with ${mode}`, async () => {
+        ] as const) {
+          const isUsual = jest === latestJest && usualJestModes.includes(mode)
+          it(thorough(`passes its tests in Jest ${jest} with ${mode}`, !isUsual), async () => {
             await once(jest, () => installJest(jest))
             const report = await node(['node_modules/jest/bin/jest.js', '--json', ...args], environment, jest)
             expect(JSON.parse(report)).to.include({ success: true, numPassedTests: 3 })
           })
+        }
 
       it('passes its tests in Vitest', async () => {
         write('vitest/store.test.ts', testsFor('vitest', 'vi'))

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import ts from 'typescript'
+import { createProgram } from '../support/compiler.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const declarations = `${root}dist/bundle/`
@@ -54,9 +55,10 @@ function missingTypes(program: ts.Program, path: string, shared?: string): strin
 }
 
 describe('the types of the package', () => {
+  // Only the package's own declarations are read, so the program needs no others.
   const program = ts.createProgram(
     entries.map(({ path }) => path),
-    { module: ts.ModuleKind.NodeNext, target: ts.ScriptTarget.ES2023, types: ['node'], skipLibCheck: true },
+    { module: ts.ModuleKind.NodeNext, noLib: true, types: [] },
   )
   for (const { name, path } of entries) {
     it(`can be imported by name from ${name}`, () => {
@@ -102,20 +104,13 @@ describe('the jobs that a program registers', () => {
     const options = {
       module: ts.ModuleKind.NodeNext,
       target: ts.ScriptTarget.ES2023,
+      lib: ['lib.es2023.d.ts'],
       types: ['node'],
       strict: true,
       skipLibCheck: true,
       noEmit: true,
     }
-    const host = ts.createCompilerHost(options)
-    const { fileExists, getSourceFile, readFile } = host
-    host.fileExists = (path) => files.has(path) || fileExists(path)
-    host.readFile = (path) => files.get(path) ?? readFile(path)
-    host.getSourceFile = (path, version, ...rest) => {
-      const text = files.get(path)
-      return text === undefined ? getSourceFile(path, version, ...rest) : ts.createSourceFile(path, text, version)
-    }
-    const found = ts.getPreEmitDiagnostics(ts.createProgram([...files.keys()], options, host))
+    const found = ts.getPreEmitDiagnostics(createProgram([...files.keys()], options, files))
     const lines = found.map(({ file, start = 0, messageText }) => {
       const line = file?.text.slice(0, start).split('\n').length ?? 0
       const text = file?.text.split('\n')[line - 1] ?? ''

@@ -146,9 +146,14 @@ function layerOf(path: string): string {
   return `${directory}/${sublayer}` in layerRules ? `${directory}/${sublayer}` : directory
 }
 
+const knownImports = new WeakMap<SourceFile, string[]>()
+
 /** The specifiers that a file imports or re-exports: static, dynamic, and type-only. */
 function importsOf(file: SourceFile): string[] {
-  return ts.preProcessFile(file.text, true, true).importedFiles.map(({ fileName }) => fileName)
+  const imports =
+    knownImports.get(file) ?? ts.preProcessFile(file.text, true, true).importedFiles.map(({ fileName }) => fileName)
+  knownImports.set(file, imports)
+  return imports
 }
 
 function resolveImport(file: SourceFile, specifier: string): string {
@@ -275,6 +280,8 @@ const timeNames = new Set([
  * stop.
  */
 export function clockViolations(file: SourceFile): string[] {
+  // Most files need not be parsed.
+  if (![...timeNames].some((name) => file.text.includes(name))) return []
   const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
   const imported = new Set<string>()
   const violations: string[] = []

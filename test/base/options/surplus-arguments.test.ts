@@ -15,6 +15,7 @@ import { createFence } from '../../../src/lock/index.js'
 import { cronCoordinator } from '../../../src/plugins/cron.js'
 import { sessionStore } from '../../../src/plugins/session.js'
 import { openMemory } from '../../../src/testing/index.js'
+import { createProgram } from '../../support/compiler.js'
 import { withWarnings } from '../../support/warnings.js'
 import { calls, runWith } from './calls.js'
 import { type Fixture, failureOf, useFixture } from './fixture.js'
@@ -97,7 +98,8 @@ async function publicCalls(samples: Record<string, object>): Promise<Map<string,
     entry.default === undefined ? [] : [packageFileUrl(entry.default.replace('bundle', 'src'))],
   )
   const typesOf = (entry: URL) => fileURLToPath(entry).replace(/js$/, 'd.ts')
-  const program = ts.createProgram(entries.map(typesOf), { module: ts.ModuleKind.NodeNext, strict: true, types: [] })
+  const options = { module: ts.ModuleKind.NodeNext, lib: ['lib.esnext.d.ts'], strict: true, types: [] }
+  const program = createProgram(entries.map(typesOf), options)
   const checker = program.getTypeChecker()
   const modules = await Promise.all(entries.map((entry) => import(entry.href)))
   const values = Object.assign({}, ...modules)

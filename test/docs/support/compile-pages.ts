@@ -2,9 +2,23 @@
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import ts from 'typescript'
+import { createProgram } from '../../support/compiler.js'
 import { type CodeBlock, isScript } from './code-blocks.js'
-import { read } from './pages.js'
-import { compilerOptions, createReaderProject } from './reader-project.js'
+import { read, root } from './pages.js'
+import { createReaderProject } from './reader-project.js'
+
+/** The settings with which a reader compiles. */
+export const compilerOptions: ts.CompilerOptions = {
+  // This target translates `await using`, which Node.js 20 does not have.
+  target: ts.ScriptTarget.ES2022,
+  lib: ['lib.es2023.d.ts', 'lib.esnext.disposable.d.ts'],
+  module: ts.ModuleKind.NodeNext,
+  moduleResolution: ts.ModuleResolutionKind.NodeNext,
+  types: ['node', 'mocha'],
+  typeRoots: [join(root, 'node_modules/@types')],
+  strict: true,
+  skipLibCheck: true,
+}
 
 const options = { ...compilerOptions, allowJs: true, checkJs: true, allowImportingTsExtensions: true, noEmit: true }
 
@@ -21,7 +35,7 @@ export function diagnostics(modules: ReadonlyMap<string, string>): string[] {
       writeFileSync(path, text)
       return path
     })
-    const program = ts.createProgram(paths, options)
+    const program = createProgram(paths, options)
     return ts.getPreEmitDiagnostics(program).flatMap(({ file, start, messageText }) => {
       const message = ts.flattenDiagnosticMessageText(messageText, ' ')
       if (file === undefined) return [message]

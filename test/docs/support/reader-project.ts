@@ -5,21 +5,7 @@
 import { mkdirSync, mkdtempSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import ts from 'typescript'
 import { root } from './pages.js'
-
-/** The settings with which a reader compiles. */
-export const compilerOptions: ts.CompilerOptions = {
-  // This target translates `await using`, which Node.js 20 does not have.
-  target: ts.ScriptTarget.ES2022,
-  lib: ['lib.es2023.d.ts', 'lib.esnext.disposable.d.ts'],
-  module: ts.ModuleKind.NodeNext,
-  moduleResolution: ts.ModuleResolutionKind.NodeNext,
-  types: ['node', 'mocha'],
-  typeRoots: [join(root, 'node_modules/@types')],
-  strict: true,
-  skipLibCheck: true,
-}
 
 /** Returns the path of a new temporary directory, which the caller removes. */
 export function createReaderProject(): string {

@@ -1,29 +1,38 @@
 /**
- * The process that runs the JavaScript and TypeScript blocks of one page. One process serves the whole page, because
- * starting Node.js costs more than most examples.
+ * The process that runs the JavaScript and TypeScript blocks of one page after another, because starting Node.js and
+ * loading the package cost more than most pages.
  *
- * It reads one request per line from standard input, and prints the marker in its first argument after each. When the
- * input ends, it calls the page's SIGTERM handlers and closes what it opened. It must then exit without help, which
- * proves that the examples close what they open.
+ * It reads one request per line from standard input, and prints the marker in its first argument after each. At the end
+ * of a page, it calls the page's SIGTERM handlers and closes what it opened.
+ *
+ * Invariant: a page has ended only when nothing else keeps the process alive, which proves that its examples close what
+ * they open.
  */
+import { once } from 'node:events'
+import { dirname } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 
-export interface HostRequest {
-  /** A module to import. If it exports `close`, that is called at the end of the page. */
+interface ModuleRequest {
+  /** A module to import, in the page's directory. If it exports `close`, that is called at the end of the page. */
   readonly path: string
   /** Whether the module uses the variable `node` without declaring it. */
   readonly usesNode: boolean
+  /** The address for that node. */
+  readonly listen: string
 }
 
-const [marker, listen] = process.argv.slice(2) as [string, string]
+export type HostRequest = ModuleRequest | 'end of page'
+
+const marker = process.argv[2]!
+const environment = { ...process.env }
 const globals = globalThis as { node?: AsyncDisposable }
 const closers: (() => PromiseLike<unknown>)[] = []
 
-for await (const line of createInterface({ input: process.stdin })) {
-  const { path, usesNode } = JSON.parse(line) as HostRequest
+async function runModule({ path, usesNode, listen }: ModuleRequest): Promise<void> {
+  process.chdir(dirname(path))
   if (usesNode && globals.node === undefined) {
     const options = { id: 'a', location: './default-node', bootstrap: true, thread: false }
     const node = await openNode({ ...options, transport: tcp({ listen }) })
@@ -33,7 +42,24 @@ for await (const line of createInterface({ input: process.stdin })) {
   }
   const { close } = (await import(pathToFileURL(path).href)) as { close?: () => Promise<void> }
   if (close !== undefined) closers.unshift(close)
+}
+
+async function endPage(): Promise<void> {
+  for (const handler of process.listeners('SIGTERM')) await handler('SIGTERM')
+  for (const close of closers.splice(0)) await close()
+  process.stdin.unref()
+  await once(process, 'beforeExit')
+  if (process.exitCode) process.exit()
+  process.stdin.ref()
+
+  process.removeAllListeners('SIGTERM')
+  delete globals.node
+  for (const name of Object.keys(process.env)) if (!(name in environment)) delete process.env[name]
+  Object.assign(process.env, environment)
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = JSON.parse(line) as HostRequest
+  await (request === 'end of page' ? endPage() : runModule(request))
   console.log(marker)
 }
-for (const handler of process.listeners('SIGTERM')) await handler('SIGTERM')
-for (const close of closers) await close()

@@ -7,8 +7,9 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import ts from 'typescript'
+import { createProgram } from '../../support/compiler.js'
+import { compilerOptions } from '../support/compile-pages.js'
 import { read, root } from '../support/pages.js'
-import { compilerOptions } from '../support/reader-project.js'
 import { type Variable, variableNames } from './ambient.js'
 import type { Example } from './extract.js'
 
@@ -71,7 +72,7 @@ export async function compile(project: string, examples: readonly Example[]): Pr
     save(/^\/\/ ([\w-]+\.ts)\n/.exec(example.code)?.[1] ?? `${index}.ts`, withImports(example, entryPoints)),
   )
 
-  const program = ts.createProgram([globals, ...paths], compilerOptions)
+  const program = createProgram([globals, ...paths], compilerOptions)
   const problems: string[] = []
   const check = (path: string, file: string): ts.SourceFile => {
     const source = program.getSourceFile(path)!
