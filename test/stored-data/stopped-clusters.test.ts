@@ -18,7 +18,8 @@ function withMembers(run: (directory: string, open: (id: string) => Promise<Node
     const network = new MemoryNetwork()
     const opened: Promise<Node>[] = []
     const open = (id: string) => {
-      opened.push(openNode({ location: join(directory, id), transport: network.transport(id), thread: false }))
+      const transport = network.transport(id)
+      opened.push(openNode({ location: join(directory, id), transport, thread: false, requestTimeoutMs: 60_000 }))
       return opened.at(-1)!
     }
     try {

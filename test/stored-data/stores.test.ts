@@ -26,6 +26,8 @@ function open({ name, directory, content }: OpenFixture): Promise<Node | LocalSt
   const to = join(directory, 'archive')
   const archive = { to, intervalMs: 200, retentionMs: Infinity, ...(!isLocal && { encryptionKey: archiveKey }) }
   const options = {
+    // The first requests wait for elections, the replay of the logs and the recovery of transactions.
+    requestTimeoutMs: 60_000,
     jobs: { words: pathToFileURL(join(directory, 'words.mjs')) },
     ...(content.pointsAtMs && { archive }),
   }

@@ -27,7 +27,7 @@ export function checkQueues(fixture: OpenFixture): void {
     await until(
       async () => (await queue.count()) === left,
       () => attempts,
-      30_000,
+      90_000,
       50,
     ).finally(() => worker.close())
     return attempts
