@@ -7,7 +7,7 @@
 import { cpus } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-const sampleMs = 2000
+const sampleMs = 1000
 const minSpareFraction = 0.25
 
 /**

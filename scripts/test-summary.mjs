@@ -10,9 +10,11 @@ import { suiteOf } from './test-suites.mjs'
  * @property {number} failures
  * @property {string[]} notRun The titles of the tests that this machine cannot run.
  * @property {number} cpuSeconds
+ * @property {number} elapsedSeconds
  * @property {number} thoroughTests The number of tests that were left to the thorough suite.
  * @property {number} smallerCampaigns
  * @property {number} unstartedTests The number of tests that a pattern or a failed hook kept from starting.
+ * @property {number} inapplicableTests The number of tests whose subject the run has switched off on purpose.
  */
 
 /**
@@ -59,6 +61,7 @@ function printOmissions(results, allFiles) {
     'thorough files': filesIn('thorough'),
     'thorough tests': sumOf(results, 'thoroughTests'),
     'other tests': sumOf(results, 'unstartedTests'),
+    'inapplicable tests': sumOf(results, 'inapplicableTests'),
     'full-size campaigns': sumOf(results, 'smallerCampaigns'),
     'files in the other thread mode': ran.filter(swapsThreadMode).length,
   }).filter(([, count]) => count > 0)

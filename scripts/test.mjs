@@ -8,9 +8,11 @@
  *     npm test -- --full                        the quick and the slow suite
  *     npm test -- --full --skip-quick           the slow suite alone
  *     npm test -- --full --thorough             everything, with larger campaigns
- *     npm test -- --runtime                     only the files that depend most on the version of Node.js
+ *     npm test -- --runtime                     also the tests that depend most on the version of Node.js
  *     npm test -- --part=NAME                   one part of the release check
  *     npm test -- --skip-build                  the quick suite on the existing build
+ *     npm test -- --require-all                 a test that this machine cannot run counts as failed
+ *     npm test -- --full --record               also stores the cost of each file, which decides its suite
  *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
  *     npm test -- --repeat 20 FILE              each selected file 20 times, side by side; every run must pass
  *
@@ -21,6 +23,7 @@
  * 2. M is at least 1 exactly when the exit code is not 0. A build error, an import error, a crash or hang after the
  *    last test and a run without any test all count as failures.
  * 3. A test that this machine cannot run is listed above the summary, and is counted neither as passed nor as failed.
+ *    With `--require-all`, it counts as failed.
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { existsSync, readdirSync, realpathSync, rmSync } from 'node:fs'
@@ -31,7 +34,15 @@ import { fileURLToPath } from 'node:url'
 import { changedPaths, selectByChanges } from './test-changes.mjs'
 import { runInLanes } from './test-lanes.mjs'
 import { selectPart } from './test-parts.mjs'
-import { dependsOnRuntime, isSimulated, longestFirst, selectChecks, suiteOf, unusedEntries } from './test-suites.mjs'
+import {
+  isSimulated,
+  longestFirst,
+  recordCosts,
+  selectChecks,
+  selectRuntime,
+  suiteOf,
+  unusedEntries,
+} from './test-suites.mjs'
 import { printSummary, sumOf } from './test-summary.mjs'
 
 /** @typedef {import('./test-suites.mjs').Selection} Selection */
@@ -96,7 +107,11 @@ function parseArguments(args, all) {
       repeat = parseRepeat(value ?? args[position + 1] ?? '')
       continue
     }
-    if (/^--(?:check|full|skip-quick|skip-build|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(argument)) {
+    if (
+      /^--(?:check|full|skip-quick|skip-build|require-all|record|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(
+        argument,
+      )
+    ) {
       flags.set(name, value)
       continue
     }
@@ -124,19 +139,20 @@ function parseArguments(args, all) {
 function select({ flags, named }, all) {
   const whole = (/** @type {string[]} */ files) => files.map((file) => ({ file }))
   const suite = (/** @type {string} */ name) => all.filter((file) => suiteOf(file) === name)
-  const choices = ['--check', '--changed', '--runtime', '--part'].filter((flag) => flags.has(flag))
+  const choices = ['--check', '--changed', '--part'].filter((flag) => flags.has(flag))
   if (named.length > 0 || flags.has('--full')) choices.push(named[0] ?? '--full')
   if (choices.length > 1) throw new Error(`${choices.join(' and ')} each select the files to run. Use one of them.`)
 
   if (named.length > 0) return whole(named)
   if (flags.has('--check')) return selectChecks(all)
   if (flags.has('--part')) return selectPart(all, flags.get('--part') ?? '')
-  if (flags.has('--runtime')) return whole(all.filter(dependsOnRuntime))
   const selected = flags.has('--skip-quick') ? [] : whole(suite('quick'))
   if (flags.has('--full')) selected.push(...whole(suite('slow')))
   if (flags.has('--full') && process.env.THOROUGH === '1') selected.push(...whole(suite('thorough')))
   if (flags.has('--changed'))
     selected.push(...selectByChanges(suite('slow'), changedPaths(flags.get('--changed') ?? 'main', root)))
+  if (flags.has('--runtime'))
+    selected.push(...selectRuntime(all).filter(({ file }) => selected.every((other) => other.file !== file)))
   return selected
 }
 
@@ -215,6 +231,7 @@ async function runFile({ file, grep }, { mochaArgs, lane, isAlone }) {
     thoroughTests: 0,
     smallerCampaigns: 0,
     unstartedTests: 0,
+    inapplicableTests: 0,
   }
   for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))
   mocha.on('message', (message) => Object.assign(counts, message))
@@ -225,9 +242,10 @@ async function runFile({ file, grep }, { mochaArgs, lane, isAlone }) {
     output += `\nmocha ended abnormally: ${ending}\n`
     counts.failures ||= 1
   }
-  const times = `${((performance.now() - startMs) / 1000).toFixed(1)} s, ${counts.cpuSeconds.toFixed(1)} s of CPU`
+  const elapsedSeconds = (performance.now() - startMs) / 1000
+  const times = `${elapsedSeconds.toFixed(1)} s, ${counts.cpuSeconds.toFixed(1)} s of CPU`
   process.stdout.write(`${file} (${times})${output.trimEnd()}\n\n`)
-  return { file, output, ...counts }
+  return { file, output, elapsedSeconds, ...counts }
 }
 
 /**
@@ -247,7 +265,7 @@ async function runFiles(selections, { mochaArgs, repeat }) {
   const min = repeat > 1 ? Math.max(cores, 2) : cores
   // Simulations keep a core busy. Many of the other files mostly wait, so more of them may fit on one.
   const simulatedLanes = { min, max: min }
-  const realTimeLanes = { min, max: Math.min(2 * cores, 8) }
+  const realTimeLanes = { min, max: Math.min(3 * cores, 8) }
   await Promise.all([runInLanes(realTime, realTimeLanes, run), runInLanes(simulated, simulatedLanes, run)])
   return results
 }
@@ -270,8 +288,12 @@ async function main() {
     })
   const results = await runFiles(selections, options)
   printSummary(results, all)
+  const isWhole = (/** @type {(typeof results)[number]} */ { failures, notRun, unstartedTests }) =>
+    failures + notRun.length + unstartedTests === 0
+  if (options.flags.has('--record')) recordCosts(results.filter(isWhole), all)
   const passes = sumOf(results, 'passes')
-  return { passes, failures: Math.max(sumOf(results, 'failures'), isInterrupted || passes === 0 ? 1 : 0) }
+  const missing = options.flags.has('--require-all') ? results.flatMap(({ notRun }) => notRun).length : 0
+  return { passes, failures: Math.max(sumOf(results, 'failures') + missing, isInterrupted || passes === 0 ? 1 : 0) }
 }
 
 const { passes, failures } = await main().catch((error) => {

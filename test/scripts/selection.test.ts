@@ -49,7 +49,7 @@ describe('npm test -- --changed', () => {
 
   it("selects a layer's own tests, the simulators, the torture and the package for a change to any layer", () => {
     for (const layer of readdirSync(join(root, 'src'))) {
-      const expected = new RegExp(`^test/(?:${layer}/|sim/|processes/torture|package/|compatibility/types)`)
+      const expected = new RegExp(`^test/(?:${layer}/|sim/|processes/torture|package/|compatibility/api)`)
       const selected = select(`src/${layer}/a.ts`).map(({ file }) => file)
       expect(selected, layer).to.include.members(slow.filter((file) => expected.test(file)))
     }

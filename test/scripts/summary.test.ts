@@ -1,6 +1,6 @@
 /** Runs the test command and the release check in a copy of the project that has a single, small test file. */
 import { spawnSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { expect } from 'chai'
@@ -88,6 +88,36 @@ describe('the summary', () => {
     const { stdout, ending } = run(hanging, shortTimeout, 'scripts/test.mjs', '--skip-build', sample)
     expect(stdout).to.include('still running 500 ms after the last test').and.not.include('survived')
     expect(ending).to.deep.equal(['1 passed, 1 failed', 1])
+  })
+
+  it('lists a test that cannot run, and counts it as failed only if all are required', () => {
+    const tests = `
+      import { inapplicable, notRun } from '../support/not-run.js'
+      it('passes', () => {})
+      it('mounts', function () { notRun(this, 'no permission') })
+      it('is switched off', function () { inapplicable(this) })`
+    for (const [flags, ending] of [
+      [[], ['1 passed, 0 failed', 0]],
+      [['--require-all'], ['1 passed, 1 failed', 1]],
+    ] as const) {
+      const result = test(tests, ...flags)
+      expect(result.stdout.match(/^NOT RUN: .*/gm)).to.deep.equal(['NOT RUN: mounts (no permission)'])
+      expect(result.stdout).to.match(/^LEFT OUT: .*inapplicable tests: 1/m)
+      expect(result.ending).to.deep.equal(ending)
+    }
+  })
+
+  it('records the cost of a file only if all its tests have passed, and keeps the other records', () => {
+    const costs = () => JSON.parse(readFileSync(join(cwd, 'scripts/test-costs.json'), 'utf8'))
+    const other = 'test/raft/log.test.ts'
+    write('scripts/test-costs.json', JSON.stringify({ [sample]: [999, 999], [other]: [1.5, 2], 'test/gone': [1, 1] }))
+    test(`it('fails', () => { throw new Error() })`, '--record')
+    expect(costs()[sample]).to.deep.equal([999, 999])
+    test(`it('passes', () => {})`, '--record')
+    expect(costs()[sample][0]).to.be.above(0).and.below(999)
+    expect(costs())
+      .to.deep.include({ [other]: [1.5, 2] })
+      .and.not.have.property('test/gone')
   })
 
   it('reports a failure if two arguments select the files', () => {

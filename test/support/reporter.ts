@@ -14,6 +14,7 @@
 import { createHook } from 'node:async_hooks'
 import Mocha from 'mocha'
 import { backgroundWarningCode } from '../../src/base/background.js'
+import { inapplicableMark } from './not-run.js'
 
 /**
  * How long handles may stay open after the last test. It is generous for slow machines, and a healthy run never waits
@@ -22,7 +23,7 @@ import { backgroundWarningCode } from '../../src/base/background.js'
 const lingerMs = 30_000
 
 export default class CountingReporter extends Mocha.reporters.Spec {
-  readonly #notRun: string[] = []
+  readonly #pending: string[] = []
 
   constructor(runner: Mocha.Runner, options: Mocha.MochaOptions) {
     super(runner, options)
@@ -36,7 +37,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
     process.on('warning', (warning: Error & { code?: string }) => {
       if (warning.code === backgroundWarningCode && process.listenerCount('warning') === listeners) throw warning
     })
-    runner.on('pending', (test) => this.#notRun.push(test.fullTitle()))
+    runner.on('pending', (test) => this.#pending.push(test.fullTitle()))
     runner.once('end', () => {
       // Spec prints its own epilogue on the same event, and was registered first.
       this.#report()
@@ -49,7 +50,9 @@ export default class CountingReporter extends Mocha.reporters.Spec {
   }
 
   #report(): void {
-    process.send?.({ passes: this.stats.passes, failures: this.stats.failures, notRun: this.#notRun })
+    const { passes, failures } = this.stats
+    const notRun = this.#pending.filter((title) => !title.includes(inapplicableMark))
+    process.send?.({ passes, failures, notRun, inapplicableTests: this.#pending.length - notRun.length })
   }
 
   #endLingering(): void {
