@@ -20,6 +20,7 @@ import {
   unreliableNetExactlyOnce,
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
+import { sized } from '../support/thorough.js'
 
 /** Runs a scenario on a cluster of its own. */
 async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => Promise<Result>): Promise<Result> {
@@ -36,7 +37,7 @@ async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => P
     return client.kv
   }
   try {
-    return await scenario({ createClient, network: kind, runtime: systemRuntime, durationMs: 1000 })
+    return await scenario({ createClient, network: kind, runtime: systemRuntime, durationMs: sized(200, 1000) })
   } catch (error) {
     throw new Error(`seed ${seed}: ${(error as Error).message}`, { cause: error })
   } finally {
@@ -53,7 +54,7 @@ describe('lab 2 on a real cluster', () => {
   it('2 TestPutConcurrentReliable: the version counts the puts that succeeded', () =>
     onCluster('reliable', putConcurrent))
   it('2 TestUnreliableNet: every outcome is known if the deadline is distant', () =>
-    onCluster('unreliable', (lab) => unreliableNetExactlyOnce(lab, 25)))
+    onCluster('unreliable', (lab) => unreliableNetExactlyOnce(lab, sized(10, 25))))
   it('2 TestBasic2: one client', () => onCluster('reliable', (lab) => genericLoad(lab, 1)))
   it('2 TestConcurrent2: five clients', () => onCluster('reliable', (lab) => genericLoad(lab, 5, { randomKeys: true })))
   it('2 TestUnreliable2: five clients, unreliable', () =>

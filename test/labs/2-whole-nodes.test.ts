@@ -1,5 +1,5 @@
 /**
- * Lab 2 at its full size on the real store: three whole nodes and real clients, on simulated disks and links. Simulated
+ * Lab 2 on the real store: three whole nodes and real clients, on simulated disks and links. Simulated
  * time makes the scenarios with short deadlines and unknown outcomes exact.
  */
 import { expect } from 'chai'
@@ -14,8 +14,9 @@ import {
   unreliableNetExactlyOnce,
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
+import { sized } from '../support/thorough.js'
 
-const reliable = { servers: 3 }
+const reliable = { servers: 3, durationMs: sized(200, undefined) }
 const unreliable = { servers: 3, unreliable: true }
 /** About one write's time on the unreliable network, so that some writes finish and others have an unknown outcome. */
 const timeoutMs = 80
@@ -41,7 +42,7 @@ describe('lab 2 on whole nodes', () => {
     expect(unknown - done, 'unknown outcomes that had not').to.be.greaterThan(0)
   })
   scenario('2 TestUnreliableNet: every outcome is known without a deadline', unreliable, (lab) =>
-    unreliableNetExactlyOnce(lab),
+    unreliableNetExactlyOnce(lab, sized(30, 100)),
   )
   scenario('2 TestUnreliableOneKey2: five clients append to one key', unreliable, (lab) => appendOneKey(lab))
   scenario('2 TestUnreliableOneKey2: with unknown outcomes', unreliable, (lab) => appendOneKey(lab, { timeoutMs }))

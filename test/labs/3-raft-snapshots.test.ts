@@ -6,8 +6,9 @@
 import { expect } from 'chai'
 import { seedRange } from '../support/seed.js'
 import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
+import { sized } from '../support/thorough.js'
 
-const seeds = 3
+const seeds = sized(1, 3)
 
 /** Declares a test, under the lab's name for it, that runs the scenario with `seeds` consecutive seeds. */
 function scenario(
@@ -29,7 +30,7 @@ function scenario(
   })
 }
 
-const rounds = 30
+const rounds = sized(15, 30)
 
 /** The lab's `snapcommon`: sends bursts of commands, optionally while one server is disconnected or crashed. */
 async function bursts(lab: SnapshotLab, away: 'nobody' | 'disconnected' | 'crashed'): Promise<void> {

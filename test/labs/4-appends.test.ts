@@ -1,9 +1,10 @@
 /**
  * Lab 4 of 2021 to 2024 (`kvraft`, parts A and B), with the lab's test names. Its load is harder than that of 2025:
- * clerks append and read for five seconds per round, with partitions throughout. An append is a get followed by a
+ * clerks append and read for up to five seconds per round, with partitions throughout. An append is a get followed by a
  * conditional put, and each element must appear once and in order.
  *
  * The names carry the lab's part numbers: 3A (2021 to 2023) and 4A (2024) run without snapshots, 3B and 4B with them.
+ * TestSnapshotRPC4B and TestSnapshotSize4B have not changed since, and are in 4-replicated-kv.test.ts.
  */
 
 import { scenario } from './support/cluster-scenario.js'
@@ -11,8 +12,6 @@ import {
   appends,
   type GenericOptions,
   onePartition,
-  snapshotSize,
-  snapshotTransfer,
   speed,
 } from './support/cluster-scenarios.js'
 import { append } from './support/kv-helpers.js'
@@ -35,7 +34,7 @@ const appendOne = async (kv: Parameters<typeof append>[0], number: number) => {
 
 describe('lab 4 of 2021 to 2024: without snapshots', () => {
   generic('4A 2024', { name: 'TestBasic4A: one client', clerks: 1 })
-  scenario('4A 2024 TestSpeed4A: a thousand sequential appends', { servers: 3 }, (lab) => speed(lab, appendOne))
+  scenario('4A 2024 TestSpeed4A: sequential appends', { servers: 3 }, (lab) => speed(lab, appendOne))
   generic('4A 2024', { name: 'TestConcurrent4A: many clients', clerks: 5 })
   generic('4A 2024', { name: 'TestUnreliable4A: many clients', clerks: 5, unreliable: true })
   scenario(
@@ -83,17 +82,7 @@ describe('lab 4 of 2021 to 2024: without snapshots', () => {
 })
 
 describe('lab 4 of 2021 to 2024: with snapshots', () => {
-  scenario(
-    '4B 2024 TestSnapshotRPC4B: a lagging server receives a snapshot',
-    { servers: 3, maxRaftState: 1000 },
-    snapshotTransfer,
-  )
-  scenario(
-    '4B 2024 TestSnapshotSize4B: snapshots have a reasonable size',
-    { servers: 3, maxRaftState: 1000 },
-    snapshotSize,
-  )
-  scenario('4B 2024 TestSpeed4B: a thousand sequential appends', { servers: 3, maxRaftState: 1000 }, (lab) =>
+  scenario('4B 2024 TestSpeed4B: sequential appends', { servers: 3, maxRaftState: 1000 }, (lab) =>
     speed(lab, appendOne),
   )
   generic('4B 2024', { name: 'TestSnapshotRecover4B: restarts, one client', clerks: 1, crash: true })

@@ -50,7 +50,7 @@ const increase = async (kv: Parameters<typeof putAt>[0], number: number) => {
 
 describe('lab 4B: replicated key/value service', () => {
   generic('4B', { name: 'Basic4B: one client', clerks: 1 })
-  scenario('4B Speed4B: a thousand sequential puts', { servers: 3 }, (lab) => speed(lab, increase))
+  scenario('4B Speed4B: sequential puts', { servers: 3 }, (lab) => speed(lab, increase))
   generic('4B', { name: 'Concurrent4B: many clients', clerks: 5 })
   generic('4B', { name: 'Unreliable4B: many clients', clerks: 5, unreliable: true })
   scenario('4B OnePartition4B: progress in the majority only', { servers: 5, unreliable: true }, onePartition)
@@ -90,12 +90,12 @@ describe('lab 4B: replicated key/value service', () => {
 
 describe('lab 4C: replicated key/value service with snapshots', () => {
   scenario(
-    '4C SnapshotRPC4C: a lagging server receives a snapshot',
+    '4C SnapshotRPC4C, 4B 2024 TestSnapshotRPC4B: a lagging server receives a snapshot',
     { servers: 3, maxRaftState: 1000 },
     snapshotTransfer,
   )
-  scenario('4C SnapshotSize4C: snapshots have a reasonable size', { servers: 3, maxRaftState: 1000 }, snapshotSize)
-  scenario('4C Speed4C: a thousand sequential puts', { servers: 3, maxRaftState: 1000 }, (lab) => speed(lab, increase))
+  scenario('4C SnapshotSize4C, 4B 2024 TestSnapshotSize4B: snapshots have a reasonable size', { servers: 3, maxRaftState: 1000 }, snapshotSize)
+  scenario('4C Speed4C: sequential puts', { servers: 3, maxRaftState: 1000 }, (lab) => speed(lab, increase))
   generic('4C', { name: 'SnapshotRecover4C: restarts, one client', clerks: 1, crash: true })
   generic('4C', { name: 'SnapshotRecoverManyClients4C: restarts, many clients', clerks: 20, crash: true })
   generic('4C', { name: 'SnapshotUnreliable4C: many clients', clerks: 5, unreliable: true })

@@ -10,6 +10,7 @@ import { expect } from 'chai'
 import { checkPutCounts, onePut, type PutCounts, read, text, withClients } from './support/kv-helpers.js'
 import { keys, type ShardLab, shardOfKey } from './support/shard-lab.js'
 import { shardScenario as scenario } from './support/shard-scenario.js'
+import { sized } from '../support/thorough.js'
 
 /** The time after which state has been flushed to disk. */
 const flushedAfterMs = 1000
@@ -27,9 +28,12 @@ async function withClerks(
     isChanging = false
   })
   const counts: PutCounts = { ok: 0, maybe: 0 }
+  // Without pauses, most of the work is puts that lose to another clerk. With them, about one put is in flight.
+  const maxPauseMs = sized((clerks - 1) * (lab.network === 'reliable' ? 80 : 400), 0)
   if (clerks > 0)
     await withClients(lab, clerks, durationMs, async (kv, clerk, isDone) => {
-      for (let version = 0; isChanging || !isDone(); ) version = await onePut(kv, clerk, 'clerks', version, counts, {})
+      for (let version = 0; isChanging || !isDone(); await lab.sleep(lab.random.integer(0, maxPauseMs)))
+        version = await onePut(kv, clerk, 'clerks', version, counts, {})
     })
   await changed
   if (clerks === 0) return
@@ -107,15 +111,16 @@ describe('lab 5A: groups that join and leave', () => {
 
   for (const unreliable of [false, true])
     scenario(
-      `5A ManyJoinLeave${unreliable ? 'Unreliable' : 'Reliable'}5A: eight groups join and leave (hazard s5)`,
+      `5A ManyJoinLeave${unreliable ? 'Unreliable' : 'Reliable'}5A: many groups join and leave (hazard s5)`,
       { unreliable },
       async (lab) => {
         const kv = await lab.createClient()
         const values = await lab.putAll(kv)
         const controller = await lab.controller()
         const joined: number[] = []
-        for (let count = 0; count < 8; count++) joined.push(await controller.addGroup())
-        await lab.balanced(9)
+        const groups = sized(3, 8)
+        while (joined.length < groups) joined.push(await controller.addGroup())
+        await lab.balanced(groups + 1)
         await lab.checkAll(kv, values)
         for (const group of joined) await controller.removeGroup(group)
         await lab.balanced(1)
@@ -154,7 +159,7 @@ describe('lab 5A: groups that join and leave', () => {
     const group = await lab.join()
     const controller = await lab.controller()
     const { shard } = await controller.explain('k0')
-    const endMs = lab.runtime.nowMs() + 4000
+    const endMs = lab.runtime.nowMs() + sized(2500, 4000)
     const isDone = () => lab.runtime.nowMs() >= endMs
     let moves = 0
     const moving = (async () => {
@@ -184,7 +189,7 @@ describe('lab 5A: groups that join and leave', () => {
         `5A ${clerks === 1 ? 'One' : 'Many'}ConcurrentClerk${unreliable ? 'Unreliable' : 'Reliable'}5A: clerks put while groups join and leave (hazard s9)`,
         { unreliable },
         (lab) =>
-          withClerks(lab, clerks, 2000, async (isDone) => {
+          withClerks(lab, clerks, sized(200, 2000), async (isDone) => {
             const controller = await lab.controller()
             while (!isDone()) {
               const group = await controller.addGroup()
@@ -224,7 +229,7 @@ describe('lab 5B: controllers that fail', () => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const controller = await lab.controller()
-    for (let round = 0; round < 3; round++) {
+    for (let round = 0; round < sized(1, 3); round++) {
       await controller.addGroup()
       await lab.sleep(lab.random.integer(0, 400))
       const leader = await lab.leader()
@@ -252,7 +257,7 @@ describe('lab 5C: several controllers', () => {
       async (lab) => {
         const kv = await lab.createClient()
         const values = await lab.putAll(kv)
-        const endMs = lab.runtime.nowMs() + 2000
+        const endMs = lab.runtime.nowMs() + sized(200, 2000)
         const control = async () => {
           do {
             const controller = await lab.controller()
@@ -299,7 +304,7 @@ describe('lab 5C: several controllers', () => {
     scenario(`5C ${name}: controllers are partitioned repeatedly`, { unreliable }, async (lab) => {
       const kv = await lab.createClient()
       const values = await lab.putAll(kv)
-      await withClerks(lab, clerks, 3000, async (isDone) => {
+      await withClerks(lab, clerks, sized(200, 3000), async (isDone) => {
         const controller = await lab.controller()
         while (!isDone()) {
           await controller.addGroup()

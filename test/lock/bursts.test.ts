@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { createFence, type LockHandle, type Locks } from '../../src/lock/index.js'
 import { burst, countOperations } from '../support/store-operations.js'
 import { rejection, World } from './support/world.js'
+import { sized } from '../support/thorough.js'
 
 const calls = 200
 const nothing = () => {}
@@ -83,7 +84,7 @@ describe('a burst on one lock', () => {
     await runtime.settle(Promise.all([all, holder.release()]))
   })
 
-  for (let seed = 1; seed <= 5; seed++)
+  for (let seed = 1; seed <= sized(2, 5); seed++)
     it(`excludes writers and keeps their order while waiters arrive and give up (seed ${seed})`, async () => {
       const world = new World(seed)
       const { runtime } = world

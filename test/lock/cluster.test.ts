@@ -4,11 +4,14 @@ import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
 import { createLocks } from '../../src/lock/index.js'
 import { withCluster } from '../support/cluster.js'
+import { thorough } from '../support/thorough.js'
 import { threadModes } from '../support/thread-mode.js'
 
 for (const thread of threadModes)
   describe(`locks on a cluster of three nodes with thread: ${thread}`, () => {
-    it("hazard l5: a lock survives the loss of its group's leader, and the next holder gets a greater token", () =>
+    // Each restart of a member with a thread loads the engine again, and the next test covers that mode.
+    const failover = "hazard l5: a lock survives the loss of its group's leader, and the next holder gets a greater token"
+    it(thorough(failover, thread), () =>
       withCluster(
         3,
         async (cluster) => {

@@ -595,7 +595,7 @@ describe('lock', () => {
             served++
           })
       }
-      while (world.record('crowd').waiters.length < 1000) await world.runtime.advance(1)
+      while (world.record('crowd').waiters.length < 1000) await world.runtime.advance(100)
       await world.runtime.advance(1000)
       const requests = () => world.clients.reduce((sum, { kv }) => sum + kv.requestsSent, 0)
       const before = requests()

@@ -9,6 +9,7 @@ import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { burst, countOperations } from '../support/store-operations.js'
 import { World, type WorldClient } from './support/world.js'
+import { sized } from '../support/thorough.js'
 
 /** Returns the open watches of a client. */
 function trackWatches({ kv }: WorldClient): Set<Watch> {
@@ -53,7 +54,7 @@ describe('the waiters of one process', () => {
     ['small', 150],
   ] as const)
     it(`get the lock in order while their watches break and others give up, with a ${share} share`, async () => {
-      for (let seed = 1; seed <= 8; seed++) {
+      for (let seed = 1; seed <= sized(3, 8); seed++) {
         const world = new World(seed)
         const { runtime } = world
         const clients = [3, 10, 40].map((maximumDelayMs) => world.client('client', { faults: { maximumDelayMs } }))

@@ -11,6 +11,7 @@ import { MemoryNetwork } from '../../src/transport/memory.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { all } from './support/simulation.js'
+import { sized } from '../support/thorough.js'
 
 describe('a queue in a cluster', () => {
   it('adds, runs and cancels the jobs of one group while another has no majority', () =>
@@ -79,14 +80,15 @@ describe('a queue in a cluster', () => {
         bootstrap: { nodes: [{ id: 'a', address: 'a' }], groups: 3 },
       })
       const queue = new Queue<number>(node.kv, 'work', { leaseMs: 3000 })
+      const half = sized(200, 700)
       const add = (from: number) =>
-        Promise.all(Array.from({ length: 700 }, (_, at) => queue.add(from + at, { priority: at % 3 })))
+        Promise.all(Array.from({ length: half }, (_, at) => queue.add(from + at, { priority: at % 3 })))
       await add(0)
       const done: number[] = []
       const workers = [1, 8, 32].map((concurrency) => queue.work(({ data }) => done.push(data), { concurrency }))
-      await add(700)
+      await add(half)
       await until(async () => (await queue.count()) === 0)
-      expect(done.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 1400 }, (_, at) => at))
+      expect(done.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 2 * half }, (_, at) => at))
       expect(await node.kv.count({ prefix: 'queues/' })).to.equal(0)
       await Promise.all(workers.map((worker) => worker.close()))
     }))

@@ -12,6 +12,7 @@ import { ModelKV, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { sized } from '../support/thorough.js'
 
 type Line = Partial<Operation> & Pick<Operation, 'op' | 'call'>
 
@@ -284,10 +285,11 @@ describe('history checker', () => {
     refuses(...lines, put(18, 'c', 250))
   })
 
-  it('agrees with a brute-force search on 20,000 small random histories', () => {
+  it('agrees with a brute-force search on small random histories', () => {
     const random = new SeededRandom(1, 'small histories')
     let linearizable = 0
-    for (let round = 0; round < 20_000; round++) {
+    const rounds = sized(5000, 20_000)
+    for (let round = 0; round < rounds; round++) {
       const operations = smallHistory(random)
       const expected = bruteForce(operations)
       const actual = checkHistory(operations)
@@ -297,11 +299,11 @@ describe('history checker', () => {
         )
       if (expected) linearizable++
     }
-    expect(linearizable).to.be.within(2000, 18_000)
+    expect(linearizable / rounds).to.be.within(0.1, 0.9)
   })
 
-  it('accepts 200,000 operations on 1,000 keys, and finds one stale read among them', () => {
-    const size = { operations: 200_000, keys: 1000 }
+  it('accepts a long history on many keys, and finds one stale read among them', () => {
+    const size = sized({ operations: 30_000, keys: 150 }, { operations: 200_000, keys: 1000 })
     const operations = randomHistory(size)
     expect(checkHistory(operations)).to.include({ ok: true, ...size })
     // One planted stale read among them is found.
@@ -312,7 +314,7 @@ describe('history checker', () => {
 
   for (const [name, plant] of Object.entries(anomalies)) {
     it(`finds an injected ${name} among 2,000 operations, also after a round trip through JSON lines`, () => {
-      for (let seed = 1; seed <= 20; seed++) {
+      for (let seed = 1; seed <= sized(4, 20); seed++) {
         const random = new SeededRandom(seed, name)
         // A lost write can be detected reliably only if no outcome is unknown.
         const operations = randomHistory({
@@ -366,7 +368,7 @@ describe('recordHistory', () => {
 
   it('records a linearizable history of a correct store under faults, including unknown outcomes', async () => {
     const results = new Set<string>()
-    for (let seed = 1; seed <= 30; seed++) {
+    for (let seed = 1; seed <= sized(8, 30); seed++) {
       const log = await run(seed)
       for (const { op, result } of log.operations) results.add(`${op} ${result}`)
       const result = checkHistory(log.operations)
@@ -422,11 +424,12 @@ describe('recordHistory', () => {
       },
     })) {
       let found = 0
-      for (let seed = 1; seed <= 5; seed++) {
+      const seeds = sized(2, 5)
+      for (let seed = 1; seed <= seeds; seed++) {
         const log = await run(seed, corrupt)
         if (!checkHistory(log.operations).ok) found++
       }
-      expect(found, name).to.equal(5)
+      expect(found, name).to.equal(seeds)
     }
   })
 

@@ -28,6 +28,7 @@ import {
   withMachine,
 } from '../../engine/support/machine-fixture.js'
 import { fc } from '../../support/fast-check.js'
+import { sized } from '../../support/thorough.js'
 
 const { ok, again, stale, fenced, notANumber, outOfRange, tooLarge, conditionFailed } = CommandStatus
 const shard = shardOfKey('t')
@@ -193,7 +194,7 @@ describe('transactions in the state machine', () => {
             )
           }
         }),
-        500,
+        sized(150, 500),
       )
     }))
 
@@ -295,17 +296,18 @@ describe('transactions in the state machine', () => {
       expect(transact(fixture, 1, 3, { ...large, wantsResults: false })).to.include({ status: ok, body: undefined })
     }))
 
-  it('leave at most 200 bytes for each of 100,000 sessions that ran one', () => {
+  it('leave at most 200 bytes for each of many sessions that ran one', () => {
     return withMachine(async (fixture) => {
       transact(fixture, 9, 1, txn([put('large', 'x'.repeat(10_000))]))
       const update = encodeTransaction(txn([put('k', 'v')], [get('large')], [compare('k', { isAbsent: true })]))
       const wanted = { type: CommandType.transaction, sequence: 1, shard, value: update }
-      for (let number = 1; number <= 100_000; number++) {
+      const sessions = sized(10_000, 100_000)
+      for (let number = 1; number <= sessions; number++) {
         const session = Buffer.alloc(8)
         session.writeUInt32BE(number)
         fixture.apply(encodeCommands(session, 1, [wanted]))
       }
-      expect(await fixture.storedBytes()).to.be.at.most(100_000 * 200)
+      expect(await fixture.storedBytes()).to.be.at.most(sessions * 200)
     })
   })
 })
@@ -470,7 +472,7 @@ describe('checkBatch on transactions', () => {
           passed++
           fixture.apply(data)
         }),
-        3000,
+        sized(1000, 3000),
       )
       expect(passed).to.be.greaterThan(100)
     }))

@@ -37,6 +37,7 @@ export class ClusterLab extends NodeLab implements Lab {
   /** The test's own clock and randomness. */
   readonly runtime: SimulatedProcess
   readonly maxRaftState: number | null
+  durationMs?: number
   /** The number of snapshots installed. */
   installs = 0
   readonly #clients: SimulatedNode[] = []

@@ -10,6 +10,8 @@ export interface ScenarioOptions {
   readonly unreliable?: boolean
   /** The log size in bytes that triggers compaction. Default: never compact. */
   readonly maxRaftState?: number
+  /** How long clients run in the timed scenarios of lab 2. Default: the lab's duration. */
+  readonly durationMs?: number | undefined
 }
 
 export function scenario(title: string, options: ScenarioOptions, run: (lab: ClusterLab) => Promise<void>): void {
@@ -17,6 +19,7 @@ export function scenario(title: string, options: ScenarioOptions, run: (lab: Clu
   it(`${title} (${servers} servers, ${unreliable ? 'unreliable' : 'reliable'})`, async () => {
     const labOptions: ClusterLabOptions = { seed, servers, unreliable, maxRaftState }
     const lab = new ClusterLab(labOptions)
+    if (options.durationMs !== undefined) lab.durationMs = options.durationMs
     try {
       await lab.run(run)
     } catch (cause) {

@@ -33,7 +33,17 @@ export interface GenericOptions {
 const rounds = sized(2, 3)
 
 interface RoundOptions extends GenericOptions {
-  readonly durationMs: number
+  /** The duration of a round in the lab. */
+  readonly labMs: number
+}
+
+/**
+ * The duration of a round outside the thorough suite. A round costs in proportion to its operations, of which a clerk
+ * completes ten times as many on a reliable network. Partitions throughout need time to change at least once.
+ */
+function shortRoundMs({ network }: ClusterLab, { clerks, partitions }: GenericOptions): number {
+  const loadMs = (network === 'reliable' ? 1000 : 10_000) / clerks
+  return partitions === 'long' ? Math.max(1500, loadMs) : loadMs
 }
 
 /**
@@ -42,10 +52,12 @@ interface RoundOptions extends GenericOptions {
  */
 async function inRounds(
   lab: ClusterLab,
-  { clerks, crash = false, partitions, durationMs }: RoundOptions,
+  options: RoundOptions,
   work: (kv: KV, clerk: number, round: number, isDone: () => boolean) => Promise<void>,
   afterRound: (kv: KV, round: number) => Promise<void>,
 ): Promise<void> {
+  const { clerks, crash = false, partitions, labMs } = options
+  const durationMs = sized(Math.min(labMs, shortRoundMs(lab, options)), labMs)
   const history = new History({ runtime: lab.runtime })
   for (let round = 0; round < rounds; round++) {
     const endUs = lab.world.nowUs + durationMs * 1000
@@ -77,6 +89,8 @@ async function inRounds(
   }
   assertLinearizable(history.operations)
   await lab.checkSameState(history.operations.map(({ key }) => key))
+  if (lab.maxRaftState !== null)
+    for (const { replica } of lab.servers) expect(replica!.core.firstIndex, 'first entry of a log').to.be.above(1)
 }
 
 /** The generic test of 2025 and 2026: clerks make conditional puts with the versions that they last read. */
@@ -91,12 +105,12 @@ export async function puts(lab: ClusterLab, options: GenericOptions): Promise<vo
       versions.set(key, await onePut(kv, clerk, key, versions.get(key) ?? 0, counts, wait))
     } while (!isDone())
   }
-  await inRounds(lab, { ...options, durationMs: partitions === 'long' ? 5000 : 1000 }, work, async (kv) => {
-    let version = 0
-    for (let number = 0; number < 100; number++)
-      version += (await read(kv, randomKeys ? `k${number}` : 'k')).version / (randomKeys ? 1 : 100)
+  await inRounds(lab, { ...options, labMs: partitions === 'long' ? 5000 : 1000 }, work, async (kv) => {
+    const keys = randomKeys ? Array.from({ length: 100 }, (_, number) => `k${number}`) : ['k']
+    const found = await Promise.all(keys.map((key) => read(kv, key)))
+    const version = found.reduce((sum, each) => sum + each.version, 0)
     if (timeoutMs === undefined) expect(counts.maybe, 'unknown outcomes').to.equal(0)
-    expect(Math.round(version), 'puts that took effect').to.be.within(counts.ok, counts.ok + counts.maybe)
+    expect(version, 'puts that took effect').to.be.within(counts.ok, counts.ok + counts.maybe)
   })
   expect(counts.ok).to.be.at.least(rounds * clerks)
 }
@@ -137,23 +151,25 @@ export async function appends(lab: ClusterLab, options: GenericOptions): Promise
       else expect((await read(kv, own)).value).to.equal(expected.get(own))
     }
   }
-  await inRounds(lab, { ...options, durationMs: 5000 }, work, async (kv) => {
-    for (const [key, value] of expected) expect((await read(kv, key)).value).to.equal(value)
+  await inRounds(lab, { ...options, labMs: 5000 }, work, async (kv) => {
+    const found = await Promise.all([...expected.keys()].map((key) => read(kv, key)))
+    expect(found.map(({ value }) => value)).to.deep.equal([...expected.values()])
   })
   expect(elements).to.be.greaterThan(clerks)
 }
 
 /**
- * Speed: 1,000 sequential operations of one clerk must average less than a third of the lab's heartbeat interval. An
+ * Speed: sequential operations of one clerk must average less than a third of the lab's heartbeat interval. An
  * implementation that waits for a tick to send or to commit fails.
  */
 export async function speed(lab: ClusterLab, operation: (kv: KV, number: number) => Promise<void>): Promise<void> {
   const kv = await lab.createClient()
   await kv.get('k')
   const startUs = lab.world.nowUs
-  for (let number = 0; number < 1000; number++) await operation(kv, number)
-  expect((lab.world.nowUs - startUs) / 1000, 'milliseconds').to.be.at.most(33_300)
-  expect((await kv.get('k'))?.version).to.equal(1000)
+  const count = sized(100, 1000)
+  for (let number = 0; number < count; number++) await operation(kv, number)
+  expect((lab.world.nowUs - startUs) / 1000 / count, 'milliseconds per operation').to.be.at.most(33.3)
+  expect((await kv.get('k'))?.version).to.equal(count)
 }
 
 /**

@@ -18,6 +18,7 @@ import {
   read,
   withClients,
 } from './kv-helpers.js'
+import { sized } from '../../support/thorough.js'
 
 /** A lab for memory tests, which can report the memory in use after a garbage collection. */
 export interface MemoryLab extends Lab {
@@ -163,7 +164,7 @@ export async function genericLoad(
   clients: number,
   options: { readonly rounds?: number; readonly randomKeys?: boolean; readonly seed?: number } = {},
 ): Promise<void> {
-  const { rounds = 3, randomKeys = false, seed = 1 } = options
+  const { rounds = sized(2, 3), randomKeys = false, seed = 1 } = options
   const history = new History({ runtime: lab.runtime })
   const work = async (round: number, kv: KV, client: number, isDone: () => boolean) => {
     const random = new SeededRandom(seed, `${round} ${client}`)

@@ -1,15 +1,20 @@
 /** Runs a lab scenario with several seeds. Every scenario is randomized, so a single passing run proves little. */
 import { seedRange } from '../../support/seed.js'
 import { RaftLab, type RaftLabOptions } from './raft-lab.js'
+import { sized } from '../../support/thorough.js'
 
-/** Declares a test, under the lab's name for it, that runs the scenario with `seeds` consecutive seeds. */
+/**
+ * Declares a test, under the lab's name for it, that runs the scenario with consecutive seeds: `seeds` in the thorough
+ * suite, and otherwise a fifth of them.
+ */
 export function scenario(
   title: string,
   options: Omit<RaftLabOptions, 'seed'> & { readonly seeds: number },
   run: (lab: RaftLab) => void,
 ): void {
-  it(`${title} (${options.servers} servers, ${options.unreliable ? 'unreliable' : 'reliable'}, ${options.seeds} seeds)`, () => {
-    for (const seed of seedRange(options.seeds)) {
+  const seeds = sized(Math.ceil(options.seeds / 5), options.seeds)
+  it(`${title} (${options.servers} servers, ${options.unreliable ? 'unreliable' : 'reliable'}, ${seeds} seeds)`, () => {
+    for (const seed of seedRange(seeds)) {
       try {
         run(new RaftLab({ ...options, seed }))
       } catch (cause) {
