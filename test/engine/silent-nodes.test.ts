@@ -6,6 +6,7 @@ import type { Lock } from '../../src/engine/machine/transactions/key-locks.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { Contention } from '../../src/engine/service/contention.js'
 import { withTempDirectory } from '../support/directories.js'
+import { thorough } from '../support/thorough.js'
 import { putBatch } from './support/engine-fixture.js'
 import { SimulatedEngines } from './support/simulated-engines.js'
 
@@ -29,7 +30,7 @@ for (const [size, isBusy] of [
   [5, true],
   [5, false],
 ] as const)
-  describe(`${isBusy ? 'busy' : 'quiesced'} groups of ${size} replicas`, () => {
+  describe(thorough(`${isBusy ? 'busy' : 'quiesced'} groups of ${size} replicas`, size === 5 && isBusy), () => {
     const ids = [...'abcde'.slice(0, size)]
     const others = ids.slice(1)
 

@@ -1,5 +1,6 @@
 import { once } from 'node:events'
 import { request } from 'node:http'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses, Workspace } from '../../scripts/workspace.js'
@@ -8,6 +9,9 @@ import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 
 const program = fileURLToPath(new URL('../../../examples/service/server.mjs', import.meta.url))
+
+/** Visitors that never pause would take the processor from the processes that are starting. */
+const visitorPauseMs = 100
 
 type Running = ReturnType<Workspace['spawn']>
 
@@ -30,6 +34,8 @@ class Process {
     await until(
       async () => (await this.request('/quorate/ready').catch(() => null))?.code === 200,
       'a process that serves',
+      undefined,
+      100,
     )
     this.isInRotation = true
   }
@@ -84,6 +90,7 @@ describe('the example service', function () {
         expect(code, text).to.equal(200)
         chosen.served++
         sum++
+        await sleep(visitorPauseMs)
       }
     }
     const restart = async () => {
@@ -125,7 +132,7 @@ describe('the example service', function () {
       })
       const isReady = async () => (await fetch(`http://${http}/quorate/ready`).catch(() => null))?.status
       try {
-        await until(async () => (await isReady()) === 200, 'a process that serves')
+        await until(async () => (await isReady()) === 200, 'a process that serves', undefined, 100)
         service.kill('SIGTERM')
         await until(async () => (await isReady()) === 503, 'the readiness check fails')
         const visit = await fetch(`http://${http}/home`)

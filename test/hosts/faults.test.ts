@@ -104,10 +104,11 @@ describe('a cluster on separate hosts', () => {
       await untilRelayed(client, leader)
       // A link that was recently slow must lose four probes to count as an outage, and a busy machine slows any link.
       const probes = new Set<number>()
-      await until(async () => {
+      const hasLostFour = async () => {
         for (const port of await network.ports(client, leader, 'syn-sent')) probes.add(port)
         return probes.size >= 4
-      }, 'four lost probes')
+      }
+      await until(hasLostFour, 'four lost probes', undefined, 100)
       await network.dropOnlyPorts(stalled)
       await cluster.untilStatus(client, ({ brokenLinks }) => brokenLinks?.length === 0)
       expect(hasTimedOut(client, leader), 'the silence timeout').to.equal(false)

@@ -4,7 +4,7 @@
  * transport alone.
  */
 import { once } from 'node:events'
-import { existsSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { expect } from 'chai'
 import { Writer } from '../../src/base/codec.js'
@@ -20,6 +20,7 @@ import { encodeHello, helloVersion } from '../../src/transport/tcp/hello.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import type { NodeProcess } from '../support/node-process.js'
+import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
 import { ProcessCluster } from './support/process-cluster.js'
 
@@ -379,7 +380,8 @@ for (const [name, security] of [
 
     // This runs last, because a flood of refusals is reported only in part.
     describe('random input', () => {
-      it('hazard E1.8, E1.12, E1.13: 2000 random frames on every channel and method stop nothing, and use little memory', async () => {
+      it('hazard E1.8, E1.12, E1.13: 2000 random frames on every channel and method stop nothing, and use little memory', async function () {
+        if (process.platform !== 'linux') notRun(this, 'it reads the memory of a process from /proc')
         const seed = newSeed()
         const random = new SeededRandom(seed, 'fuzz')
         const { clusterId } = await node.status()
@@ -410,10 +412,8 @@ for (const [name, security] of [
     })
   })
 
-/** Returns the resident memory of the process, or 0 on systems without /proc. */
 function residentBytes({ pid }: NodeProcess): number {
-  const file = `/proc/${pid}/statm`
-  return existsSync(file) ? Number(readFileSync(file, 'utf8').split(' ')[1]) * 4096 : 0
+  return Number(readFileSync(`/proc/${pid}/statm`, 'utf8').split(' ')[1]) * 4096
 }
 
 function configurationEntry(voters: readonly string[]): Entry {

@@ -6,11 +6,13 @@ import { appendFile, cp, open, readdir, rename, rm, stat, truncate } from 'node:
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
-import type { Node } from '../../src/index.js'
+import { type Node, openNode } from '../../src/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { until } from '../support/conditions.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { failureOf, until } from '../support/conditions.js'
 import { NodeProcess, StartFailedError } from '../support/node-process.js'
 import { newSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { ProcessCluster } from './support/process-cluster.js'
 
 /** Returns the error code with which a node process refuses to start. */
@@ -25,14 +27,15 @@ async function refusal(node: NodeProcess): Promise<string | null> {
   throw new Error(`${node.id} started on ${node.options.location}`)
 }
 
+const damages = ['half', 'bit', 'nothing', 'bit', 'more', 'bit', 'missing'] as const
+
 /** Corrupts one file of a data directory, as a failing disk or a careless user would, and describes the change. */
-async function corrupt(location: string, random: SeededRandom): Promise<string> {
+async function corrupt(location: string, how: (typeof damages)[number], random: SeededRandom): Promise<string> {
   const directory = join(location, random.pick(['log', 'state']))
   const names = (await readdir(directory)).filter((name) => name !== 'LOCK' && name !== 'LOG').sort()
   const name = random.pick(names)
   const file = join(directory, name)
   const { size } = await stat(file)
-  const how = random.pick(['half', 'nothing', 'more', 'missing', 'bit', 'bit', 'bit'])
   if (how === 'half') await truncate(file, size >> 1)
   else if (how === 'nothing') await truncate(file, 0)
   else if (how === 'more') await appendFile(file, random.bytes(random.integer(1, 100)))
@@ -54,16 +57,20 @@ describe('data directories', () => {
   /** The last acknowledged version of each key. */
   const acknowledged = new Map<string, number>()
 
-  beforeEach(async () => {
-    cluster = await ProcessCluster.open({ size: 3, groups: 2, seed: 1, proxied: false })
+  before(async () => {
+    // The tests give the wrong directories mostly to the first machine.
+    const chooseThread = (machine: number) => machine === 0
+    cluster = await ProcessCluster.open({ size: 3, groups: 2, seed: 1, proxied: false, chooseThread })
     client = await cluster.client()
-    acknowledged.clear()
+  })
+
+  beforeEach(async () => {
+    await Promise.all(cluster.nodes.filter(({ running }) => !running).map((node) => node.start()))
+    await cluster.waitUntilHealthy()
     await write()
   })
 
-  afterEach(async () => {
-    await cluster.close()
-  })
+  after(() => cluster.close())
 
   /** Writes each of 20 keys once more. */
   async function write(): Promise<void> {
@@ -141,9 +148,9 @@ describe('data directories', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'damage')
     const outcomes: Record<string, number> = {}
-    for (let attempt = 0; attempt < 15; attempt++) {
+    for (let attempt = 0; attempt < sized(1, 3) * damages.length; attempt++) {
       await cp(intact, location, { recursive: true })
-      const what = await corrupt(location, random)
+      const what = await corrupt(location, damages[attempt % damages.length]!, random)
       const outcome = await node.start().then(
         async () => (await node.status()).failure?.code ?? 'as if nothing had happened',
         (error: unknown) => (error as StartFailedError).code,
@@ -168,10 +175,12 @@ describe('data directories', () => {
 
   it('hazard E1.35: invalid options are refused at startup with the reason', async () => {
     const [node] = cluster.nodes as [NodeProcess]
-    const { bootstrap } = node.options
-    const nodes = bootstrap!.nodes!
-    const fresh = (changes: Partial<NodeProcess['options']>) =>
-      refusal(second(node, { location: join(cluster.directory, 'fresh'), ...changes }))
+    const nodes = node.options.bootstrap!.nodes!
+    const location = join(cluster.directory, 'fresh')
+    const open = async (options: Partial<NodeProcess['options']>) => {
+      const { id, listen, advertise, bootstrap } = { ...node.options, ...options }
+      await (await openNode({ id, location, bootstrap: bootstrap!, transport: tcp({ listen, advertise }) })).close()
+    }
     const cases: Partial<NodeProcess['options']>[] = [
       { bootstrap: { nodes: [...nodes, nodes[0]!] } },
       { bootstrap: { nodes: nodes.map(({ id }) => ({ id, address: nodes[0]!.address })) } },
@@ -183,8 +192,9 @@ describe('data directories', () => {
       { id: '../n1' },
       { listen: 'nowhere' },
     ]
-    for (const changes of cases) expect(await fresh(changes), JSON.stringify(changes)).to.equal('INVALID_ARGUMENT')
-    expect(await fresh({ listen: '0.0.0.0:7777' })).to.equal('INSECURE_LISTEN')
+    for (const options of cases)
+      expect(await failureOf(open(options)), JSON.stringify(options)).to.include({ code: 'INVALID_ARGUMENT' })
+    expect(await refusal(second(node, { location, listen: '0.0.0.0:7777' }))).to.equal('INSECURE_LISTEN')
     await nothingIsLost()
   })
 

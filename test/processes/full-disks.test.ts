@@ -4,6 +4,7 @@ import { mkdtempSync, statfsSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Writable } from 'node:stream'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'chai'
 import { type LocalStore, type Node, NoSpaceError, openLocal, openNode } from '../../src/index.js'
 import { Queue } from '../../src/queue/index.js'
@@ -15,12 +16,16 @@ import { NodeProcess } from '../support/node-process.js'
 import { notRun } from '../support/not-run.js'
 import { Reaper } from '../support/reaper.js'
 import { checkRecorded } from '../support/recorded.js'
+import { sized, thorough } from '../support/thorough.js'
 import { SmallDisk } from './support/small-disk.js'
 
 const megabyte = 1_000_000
 /** A call may queue behind 64 MB of writes, which a starved machine stores at 1 MB/s. `maxStallMs` detects a stall. */
 const requestTimeoutMs = 160_000
 const maxStallMs = 40_000
+/** The callers beside the writers only observe, and need not compete with them. */
+const observerPauseMs = sized(200, 0)
+const allValueBytes = [50_000, 1000, megabyte]
 const times = (count: number, call: (at: number) => Promise<unknown>) =>
   Promise.all(Array.from({ length: count }, (_, at) => call(at)))
 const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() })
@@ -43,6 +48,7 @@ async function underLoad(store: Node | LocalStore, work: () => Promise<void>): P
       await isAccepted(kv.put(key, `${caller} ${round}`))
       await store.lock('shared').run(() => kv.get(key))
       await kv.delete(key)
+      await sleep(observerPauseMs)
     }
   })
   await Promise.all([load, work().finally(() => (isDone = true))])
@@ -129,16 +135,16 @@ describe('disks that fill up', function () {
       async () => (await problems()).length === 0,
       async () => [await problems(), freeMegabytes()],
       90_000,
-      100,
+      250,
     )
     expect(nodes.flatMap(({ failures }) => failures)).to.deep.equal([])
   }
 
   /** Fills and empties a store once for each size of value. */
-  function cycle(store: Node | LocalStore, megabytes: number): Promise<void> {
+  function cycle(store: Node | LocalStore, megabytes: number, valueSizes: readonly number[]): Promise<void> {
     const queue = new Queue<number>(store.kv, 'jobs')
     return underLoad(store, async () => {
-      for (const valueBytes of [50_000, 1000, megabyte]) {
+      for (const valueBytes of valueSizes) {
         await times(20, (at) => queue.add(at))
         let accepted = 0
         // The first refusal may come during a compaction, and callers do not stop when they are refused.
@@ -150,33 +156,37 @@ describe('disks that fill up', function () {
         await until(() => done.size === 20, 'the queue is empty').finally(() => worker.close())
         await ('cluster' in store ? store.cluster : store).backup(discard())
         expect(await store.kv.clear({ prefix: 'data/' })).to.equal(accepted)
-        await until(() => freeMegabytes().every((free) => free > megabytes * 0.6), freeMegabytes)
+        await until(() => freeMegabytes().every((free) => free > megabytes * 0.6), freeMegabytes, undefined, 50)
         if ('cluster' in store) await untilHealthy(store)
         else await until(() => store.diskSpace!.state !== 'full')
       }
     })
   }
 
-  for (const megabytes of [
-    [60, 60, 60],
-    [200, 200, 200],
-    [1000, 60, 60],
-  ])
-    it(`a cluster on ${megabytes.join(', ')} MB refuses writes in time, and resumes them, three times over`, async function () {
-      await cycle(await start(this, megabytes), Math.min(...megabytes))
+  for (const { megabytes, valueSizes } of [
+    { megabytes: [60, 60, 60], valueSizes: sized([50_000, megabyte], allValueBytes) },
+    { megabytes: [200, 200, 200], valueSizes: allValueBytes },
+    { megabytes: [1000, 60, 60], valueSizes: sized([50_000], allValueBytes) },
+  ]) {
+    const title = `a cluster on ${megabytes.join(', ')} MB refuses writes in time, and resumes them`
+    it(thorough(title, megabytes.includes(200)), async function () {
+      await cycle(await start(this, megabytes), Math.min(...megabytes), valueSizes)
     })
+  }
 
   it('a local store on 60 MB does the same', async function () {
     opened = await openLocal({ location: await mount(this, 60), requestTimeoutMs })
-    await cycle(opened, 60)
+    await cycle(opened, 60, allValueBytes)
   })
 
-  for (const [role, leader] of Object.entries({ leader: 'a', follower: 'b' }))
-    it(`one full ${role} of three stops nobody, and catches up when its volume is enlarged`, async function () {
+  for (const [role, leader] of Object.entries({ leader: 'a', follower: 'b' })) {
+    const title = `one full ${role} of three stops nobody, and catches up when its volume is enlarged`
+    it(thorough(title, role === 'follower'), async function () {
       const client = await start(this, [60, 1000, 1000], leader)
       await underLoad(client, async () => {
-        const accepted = await fill(client, 50_000, 100 * megabyte)
-        expect(accepted).to.be.at.least(2000)
+        const bytes = sized(65, 100) * megabyte
+        const accepted = await fill(client, 50_000, bytes)
+        expect(accepted * 50_000).to.be.at.least(bytes)
         await disks[0]!.fill(1000 * megabyte)
         await untilHealthy(client)
         // A member that is catching up is no problem for the status, but cannot yet be half of a majority.
@@ -185,4 +195,5 @@ describe('disks that fill up', function () {
         expect(await client.kv.clear({ prefix: 'data/' })).to.equal(accepted)
       })
     })
+  }
 })

@@ -13,6 +13,7 @@ import { StallClock } from '../../src/engine/storage/stall-clock.js'
 import { StorageCloser } from '../../src/engine/storage/storage-closer.js'
 import { exitOf, forkChild, nextMessage, sendTo } from '../support/child.js'
 import { until } from '../support/conditions.js'
+import { thorough } from '../support/thorough.js'
 import type { Command, StoreKind } from './support/closing-program.js'
 import { concurrentScenarios, type Stage } from './support/scenarios.js'
 
@@ -61,7 +62,7 @@ async function startApplication({ directory, reaper, createDisk }: Stage, kind: 
 }
 
 describe('close()', () => {
-  const scenario = concurrentScenarios(8)
+  const scenario = concurrentScenarios(14)
 
   const hangs = [
     ...members.flatMap(
@@ -74,8 +75,9 @@ describe('close()', () => {
     ),
     ['local store', 'state', '/local/'] as const,
   ]
-  for (const [kind, part, pathPart] of hangs)
-    scenario(`rejects and keeps the directory locked while the ${part} of a ${kind} hangs`, async (stage) => {
+  for (const [kind, part, pathPart] of hangs) {
+    const title = `rejects and keeps the directory locked while the ${part} of a ${kind} hangs`
+    scenario(thorough(title, kind === 'member without a thread' && part !== 'state'), async (stage) => {
       const application = await startApplication(stage, kind)
       application.disk.set('hang', { pathPart })
       await application.run('startPut')
@@ -85,6 +87,7 @@ describe('close()', () => {
       await application.expectFreePort()
       await application.expectRecovery()
     })
+  }
 
   for (const kind of ['member with a thread', 'local store'] as const) {
     scenario(`rejects while a compaction of a ${kind} hangs`, async (stage) => {
@@ -117,14 +120,16 @@ describe('close()', () => {
     await application.expectRecovery()
   })
 
-  for (const kind of [...members, 'local store'] as const)
-    scenario(`succeeds for a ${kind} whose syncs take 3 seconds each`, async (stage) => {
+  for (const kind of [...members, 'local store'] as const) {
+    const title = `succeeds for a ${kind} whose syncs take 3 seconds each`
+    scenario(thorough(title, kind === 'member without a thread'), async (stage) => {
       const application = await startApplication(stage, kind)
       application.disk.set('slow', { delayMs: 3000 })
       await application.run('startPut', 'close')
       await lockDirectory(application.location).close()
       await application.expectRecovery()
     })
+  }
 
   scenario('leaves the application a thread of the pool, however many writes hang', async (stage) => {
     const application = await startApplication(stage, 'member without a thread')

@@ -1,6 +1,7 @@
 /** Tests what the probes, the status and the safety checks of real clusters say about hung and slow disks. */
 import { expect } from 'chai'
 import { failureOf } from '../support/conditions.js'
+import { thorough } from '../support/thorough.js'
 import { concurrentScenarios } from './support/scenarios.js'
 import { ServedCluster, type ServedMember } from './support/served-cluster.js'
 
@@ -34,16 +35,16 @@ async function hangAndRecover(cluster: ServedCluster, role: string, whileHung?: 
 }
 
 describe('a cluster of three processes', () => {
-  const scenario = concurrentScenarios(3)
+  const scenario = concurrentScenarios(4)
 
   for (const role of ['leader', 'follower']) {
-    scenario(`does not count on a busy ${role} while its disk hangs`, (stage) =>
+    scenario(thorough(`does not count on a busy ${role} while its disk hangs`, role === 'follower'), (stage) =>
       ServedCluster.run(stage, 3, (cluster) =>
         cluster.underLoad((load) => hangAndRecover(cluster, role, () => load.progress())),
       ),
     )
 
-    scenario(`does not count on an idle ${role} while its disk hangs`, (stage) =>
+    scenario(thorough(`does not count on an idle ${role} while its disk hangs`, role === 'leader'), (stage) =>
       ServedCluster.run(stage, 3, async (cluster) => {
         await hangAndRecover(cluster, role)
         await cluster.underLoad(async () => {})

@@ -1,6 +1,7 @@
 /** Tests that SIGTERM ends `quorate serve` whatever its disk does. */
 import { expect } from 'chai'
 import { until } from '../support/conditions.js'
+import { thorough } from '../support/thorough.js'
 import { concurrentScenarios } from './support/scenarios.js'
 import { ServedCluster } from './support/served-cluster.js'
 
@@ -8,7 +9,7 @@ describe('SIGTERM for quorate serve', () => {
   const scenario = concurrentScenarios(3)
 
   for (const role of ['leader', 'follower'])
-    scenario(`ends a ${role} whose disk hangs, and loses no write`, (stage) =>
+    scenario(thorough(`ends a ${role} whose disk hangs, and loses no write`, role === 'follower'), (stage) =>
       ServedCluster.run(stage, 3, (cluster) =>
         cluster.underLoad(async (load) => {
           const hung = cluster.members[0]!

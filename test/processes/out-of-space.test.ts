@@ -12,11 +12,14 @@ import { requireOwnBuild } from '../support/leveldb-build.js'
 import { NodeProcess } from '../support/node-process.js'
 import { notRun } from '../support/not-run.js'
 import { Reaper } from '../support/reaper.js'
+import { sized, thorough } from '../support/thorough.js'
 import { SmallDisk } from './support/small-disk.js'
 import { mountThinDisk } from './support/thin-disk.js'
 
 const mebibyte = 1024 * 1024
 const requestTimeoutMs = 60_000
+/** More than the smallest volume, of 30 MiB, can hold. */
+const excessMebibytes = sized(32, 50)
 const sizeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.size ?? 0
 const freeBytes = (disk: string) => statfsSync(disk).bavail * statfsSync(disk).bsize
 const fillerOf = (disk: string) => join(disk, 'filler')
@@ -74,7 +77,9 @@ describe('a store that is out of space', function () {
     const seeds = await freeAddresses(sizes.length)
     const nodes = seeds.map((address, at) => ({ id: `n${at}`, address }))
     const optionsOf = (at: number) => ({ id: `n${at}`, location: join(disks[at]!, 'data'), bootstrap: { nodes } })
-    const members = seeds.map((listen, at) => new NodeProcess({ ...optionsOf(at), listen }, { reaper }))
+    const members = seeds.map(
+      (listen, at) => new NodeProcess({ ...optionsOf(at), listen }, { reaper, chooseThread: () => at === 0 }),
+    )
     for (const member of members) closers.push(() => member.kill())
     await Promise.all(members.map((member) => member.start()))
     const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs })
@@ -107,7 +112,8 @@ describe('a store that is out of space', function () {
   }
 
   const isFull = async (member: NodeProcess) => (await member.status()).diskFault === 'full'
-  const untilFull = (member: NodeProcess) => until(() => isFull(member), 'the member reports its full disk')
+  const untilFull = (member: NodeProcess) =>
+    until(() => isFull(member), 'the member reports its full disk', undefined, 100)
 
   async function untilCaughtUp(member: NodeProcess, other: NodeProcess): Promise<void> {
     const { groups: wanted } = await other.status()
@@ -126,7 +132,8 @@ describe('a store that is out of space', function () {
   }
 
   for (const size of [60, 'ext4'] as const) {
-    it(`waits as one member of three whose disk is filled under load, and catches up: ${size}`, async function () {
+    const title = `waits as one member of three whose disk is filled under load, and catches up: ${size}`
+    it(thorough(title, size !== 'ext4'), async function () {
       requireOwnBuild(this)
       const { disks, members, kv } = await startCluster(this, [size, 1000, 1000])
       const load = write(kv, 'data/', 8)
@@ -197,47 +204,48 @@ describe('a store that is out of space', function () {
       await clear(store.kv, 'data/')
     })
 
-  it('closes, restarts and serves as a member that is too small, and catches up once data is deleted', async function () {
-    requireOwnBuild(this)
-    const { members, kv, optionsOf } = await startCluster(this, [30, 1000, 1000])
-    const small = members[0]!
-    await write(kv, 'data/', 50)
-    await untilFull(small)
-    expect([await small.close(), small.failures]).to.deep.equal([0, []])
-    const node = await openNode({ ...optionsOf(0), transport: tcp({ listen: small.options.listen }), requestTimeoutMs })
-    closers.push(() => node.close())
-    await write(node.kv, 'through/', 1)
-    await expectAcknowledged(node.kv)
-    await node.close()
-    await small.start()
-    // What remains must fit beside the member's old state.
-    for (const prefix of ['kept/', 'through/', 'data/']) await clear(kv, prefix)
-    await untilCaughtUp(small, members[1]!)
-  })
-
-  it('catches up as a member that is too small for the deleted values in the watch history', async function () {
-    requireOwnBuild(this)
-    const { members, kv, client } = await startCluster(this, [30, 1000, 1000])
-    // The shards keep their history for a day after a watch.
-    const earlier = kv.watch({ prefix: 'watched/' })
-    await earlier.ready
-    await earlier.close()
-    await write(kv, 'data/', 50)
-    await untilFull(members[0]!)
-    for (const prefix of ['kept/', 'data/']) await clear(kv, prefix)
-    await untilCaughtUp(members[0]!, members[1]!)
-    for (const { group } of client.cluster.groups()) await client.cluster.transfer(group, 'n0')
-    const watch = kv.watch({ prefix: 'watched/' })
-    await watch.ready
-    await kv.put('watched/key', 'value')
-    expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'put' })
-  })
+  for (const isWatched of [true, false]) {
+    const deleted = isWatched ? 'deleted, even with the values in the watch history' : 'deleted'
+    const title = `closes, restarts and serves as a member that is too small, and catches up once data is ${deleted}`
+    it(thorough(title, !isWatched), async function () {
+      requireOwnBuild(this)
+      const { members, kv, client, optionsOf } = await startCluster(this, [30, 1000, 1000])
+      const small = members[0]!
+      if (isWatched) {
+        // The shards keep their history for a day after a watch.
+        const earlier = kv.watch({ prefix: 'watched/' })
+        await earlier.ready
+        await earlier.close()
+      }
+      await write(kv, 'data/', excessMebibytes)
+      await untilFull(small)
+      expect([await small.close(), small.failures]).to.deep.equal([0, []])
+      const node = await openNode({
+        ...optionsOf(0),
+        transport: tcp({ listen: small.options.listen }),
+        requestTimeoutMs,
+      })
+      closers.push(() => node.close())
+      await write(node.kv, 'through/', 1)
+      await expectAcknowledged(node.kv)
+      await node.close()
+      await small.start()
+      // What remains must fit beside the member's old state.
+      for (const prefix of ['kept/', 'through/', 'data/']) await clear(kv, prefix)
+      await untilCaughtUp(small, members[1]!)
+      for (const { group } of client.cluster.groups()) await client.cluster.transfer(group, 'n0')
+      const watch = kv.watch({ prefix: 'watched/' })
+      await watch.ready
+      await kv.put('watched/key', 'value')
+      expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'put' })
+    })
+  }
 
   it('is replaced on the same volume if the remaining data does not fit beside its old state', async function () {
     requireOwnBuild(this)
     const { members, kv, client, seeds, optionsOf } = await startCluster(this, [30, 1000, 1000])
     await write(kv, 'remaining/', 5)
-    await write(kv, 'data/', 45)
+    await write(kv, 'data/', excessMebibytes - 5)
     await untilFull(members[0]!)
     await clear(kv, 'data/')
     await client.cluster.remove('n0')
@@ -261,7 +269,8 @@ describe('a store that is out of space', function () {
     appendFileSync(fillerOf(disks[0]!), Buffer.alloc(freeBytes(disks[0]!) - 5 * mebibyte))
     await members[0]!.start()
     await untilFull(members[0]!)
-    await until(async () => (await members[0]!.status()).groups.every(({ receiving }) => receiving === null))
+    const hasGivenUp = async () => (await members[0]!.status()).groups.every(({ receiving }) => receiving === null)
+    await until(hasGivenUp, 'the member receives no snapshot', undefined, 25)
     rmSync(fillerOf(disks[0]!))
     await untilCaughtUp(members[0]!, members[1]!)
   })
@@ -277,14 +286,16 @@ describe('a store that is out of space', function () {
     await until(
       () => disks.every((disk) => freeBytes(disk) > 15 * mebibyte),
       () => disks.map(freeBytes),
+      undefined,
+      50,
     )
     await expectAcknowledged(kv)
     expect(members.flatMap(({ failures }) => failures)).to.deep.equal([])
   })
 
-  it('overwrites several times the size of its volume without a refusal', async function () {
+  it('overwrites much more than the size of its volume without a refusal', async function () {
     const { kv } = await startCluster(this, [60])
-    for (let round = 0; round < 40; round++) await write(kv, 'data/', 4)
+    for (let round = 0; round < sized(24, 40); round++) await write(kv, 'data/', 4)
     await expectAcknowledged(kv)
   })
 
@@ -292,9 +303,10 @@ describe('a store that is out of space', function () {
     const { disks, kv } = await startCluster(this, [8000])
     const log = join(disks[0]!, 'data', 'log')
     const logBytes = () => readdirSync(log).reduce((sum, name) => sum + sizeOf(join(log, name)), 0)
-    await write(kv, 'data/', 60)
-    expect(logBytes()).to.be.above(60 * mebibyte)
+    const mebibytes = sized(40, 60)
+    await write(kv, 'data/', mebibytes)
+    expect(logBytes()).to.be.above(mebibytes * mebibyte)
     await clear(kv, 'data/')
-    await until(() => logBytes() < 20 * mebibyte, logBytes)
+    await until(() => logBytes() < 20 * mebibyte, logBytes, undefined, 50)
   })
 })

@@ -1,38 +1,43 @@
 /** Tests that a rollout of real processes that waits only for `/ready` never loses the majority of a group. */
 import { randomBytes } from 'node:crypto'
 import { expect } from 'chai'
+import { sized, thorough } from '../support/thorough.js'
 import { concurrentScenarios } from './support/scenarios.js'
 import { ServedCluster } from './support/served-cluster.js'
 
-/** Enough data that copying it takes longer than starting a process. */
 const keys = Array.from({ length: 100 }, (_, at) => `stored/${at}`)
-const value = randomBytes(200_000)
+/** Enough data that copying it takes longer than starting a process. */
+const largeBytes = 200_000
 
 describe('a rollout that waits only for /ready', () => {
   const scenario = concurrentScenarios(2)
 
   for (const size of [3, 5])
     for (const disks of ['keeps', 'replaces'])
-      scenario(`${disks} the disks of ${size} members, and every group can always commit`, (stage) =>
-        ServedCluster.run(stage, size, async (cluster) => {
-          const { kv } = cluster.client
-          for (const key of keys) await kv.put(key, value)
-          await cluster.underLoad(async (load) => {
-            for (const member of cluster.members) {
-              // A kill leaves the previous member no time to finish what it should have finished before it was ready.
-              if (disks === 'replaces') await member.stop('SIGKILL').then(() => member.replaceDisk())
-              else expect(await member.stop('SIGTERM')).to.equal(0)
-              await Promise.all([load.progress(), ...keys.map((key) => kv.put(`${key}/stopped`, member.id))])
-              await cluster.waitForStatus(({ groups }) =>
-                groups.every(({ leader }) => leader !== null && leader !== member.id),
-              )
-              member.start()
-              await member.waitForReadiness()
-            }
-          })
-          await cluster.waitUntilHealthy()
-          for (const key of keys) expect(value.equals((await kv.get(key))!.value), key).to.equal(true)
-        }),
+      scenario(
+        thorough(`${disks} the disks of ${size} members, and every group can always commit`, size === 5),
+        (stage) =>
+          ServedCluster.run(stage, size, async (cluster) => {
+            const { kv } = cluster.client
+            // Only a replaced disk has to be copied.
+            const value = randomBytes(disks === 'replaces' ? largeBytes : sized(1000, largeBytes))
+            for (const key of keys) await kv.put(key, value)
+            await cluster.underLoad(async (load) => {
+              for (const member of cluster.members) {
+                // A kill leaves the previous member no time to finish what it should have finished before it was ready.
+                if (disks === 'replaces') await member.stop('SIGKILL').then(() => member.replaceDisk())
+                else expect(await member.stop('SIGTERM')).to.equal(0)
+                await Promise.all([load.progress(), ...keys.map((key) => kv.put(`${key}/stopped`, member.id))])
+                await cluster.waitForStatus(({ groups }) =>
+                  groups.every(({ leader }) => leader !== null && leader !== member.id),
+                )
+                member.start()
+                await member.waitForReadiness()
+              }
+            })
+            await cluster.waitUntilHealthy()
+            for (const key of keys) expect(value.equals((await kv.get(key))!.value), key).to.equal(true)
+          }),
       )
 
   scenario('follows a cold start of a bare majority, and one with a replaced disk', (stage) =>

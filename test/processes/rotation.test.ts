@@ -14,6 +14,7 @@ import { failureOf, until } from '../support/conditions.js'
 import { notRun } from '../support/not-run.js'
 import { Reaper } from '../support/reaper.js'
 import { firstSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { Load } from './support/load.js'
 
 /** By the name of the variable without its prefix. */
@@ -84,7 +85,7 @@ describe('a cluster of quorate serve under load', () => {
     for (const id of ids) await spawn(id, `serve --id ${id} --bootstrap ${list}`, filesOf(id))
     for (const id of ids) await prints(id, 'ready in cluster')
     const client = await connect(transport)
-    load = new Load([client.kv], 'load', firstSeed, async () => JSON.stringify(output), 100)
+    load = new Load([client.kv], 'load', firstSeed, async () => JSON.stringify(output), sized(1000, 100))
     load.start()
     return client
   }
@@ -97,6 +98,7 @@ describe('a cluster of quorate serve under load', () => {
       await prints(id, text, from)
     }
     await update('a')
+    await load.progress(1)
     await Promise.all([update('b'), update('c')])
     await load.progress()
   }

@@ -10,6 +10,7 @@ import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
 import { memoryDatabases } from '../../support/memory-database.js'
 import { newSeed } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 import { encodeCommands, MachineFixture, machineShards, shardOfKey } from '../support/machine-fixture.js'
 
 const allShards = Array.from({ length: machineShards }, (_, shard) => shard)
@@ -98,7 +99,8 @@ describe('PageReader', () => {
       const key = keyOf(random.integer(0, 300))
       bench.write(key, random.chance(0.4) ? null : `${key}${'.'.repeat(random.pick([0, 10, 3000, 20_000]))}`)
     }
-    for (let step = 0; step < 1500; step++) {
+    const steps = sized(400, 1500)
+    for (let step = 0; step < steps; step++) {
       const where = `seed ${seed}, step ${step}`
       for (let changes = random.pick([0, 0, 1, 5, 60]); changes > 0; changes--) change()
       if (random.chance(0.1)) bench.fixture.store.flushSoon()

@@ -4,6 +4,7 @@ import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { CommandStatus, stampEntry } from '../../../src/kv/codec/command.js'
 import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { shardOf } from '../../../src/kv/sharding.js'
+import { sized } from '../../support/thorough.js'
 import { testShards } from '../support/engine-fixture.js'
 import { type TimeFixture, withTime } from '../support/time-fixture.js'
 
@@ -38,10 +39,10 @@ function expire(
 }
 
 describe('sessions', () => {
-  it('2 TestMemPutManyClientsReliable: 100,000 clients that wrote once leave at most 200 bytes each, and none after expiry', function () {
+  it('2 TestMemPutManyClientsReliable: many clients that wrote once leave at most 200 bytes each, and none after expiry', function () {
     this.timeout(240_000)
     return withTime(async (fixture) => {
-      const clients = 100_000
+      const clients = sized(20_000, 100_000)
       const before = (await fixture.records()).length
       for (let at = 0; at < clients; at++) {
         const session = Buffer.alloc(8)

@@ -71,17 +71,18 @@ export class HostCluster {
 
   async untilStatus(host: string, condition: (status: NodeStatus) => boolean): Promise<void> {
     const status = () => this.status(host)
-    await until(async () => condition(await status()), status, undefined, 50)
+    await until(async () => condition(await status()), status, undefined, 100)
   }
 
   /** Waits until a group has exactly one leader, and returns the status of that replica. */
   async leaderOf(group: number): Promise<LeaderStatus> {
     let leaders: GroupStatus[] = []
-    await until(async () => {
+    const hasOneLeader = async () => {
       const replicas = (await Promise.all(members.map((host) => this.status(host)))).flatMap(({ groups }) => groups)
       leaders = replicas.filter((replica) => replica.group === group && replica.role === 'leader')
       return leaders.length === 1
-    }, `a leader of group ${group}`)
+    }
+    await until(hasOneLeader, `a leader of group ${group}`, undefined, 100)
     return leaders[0] as LeaderStatus
   }
 
@@ -93,11 +94,18 @@ export class HostCluster {
   /** Runs a scenario under load, and checks the history. The scenario gets the leader of the shared counter's group. */
   async underLoad(scenario: (status: LeaderStatus) => Promise<void>, loops: readonly LoopName[] = loopNames) {
     const seed = newSeed()
-    const options = { prefix: `load${seed}`, seed, pauseMs: sized(200, 100) }
+    const options = { prefix: `load${seed}`, seed }
+    // The scenarios watch the links of the clients, which only their calls put to the test.
+    const pauseOf = (host: string) => sized(members.includes(host) ? 2000 : 400, 100)
     const loopsOf = (host: string) => (contenders.includes(host) ? loops : uncontended)
     await Promise.all(
       hosts.map((host, position) =>
-        this.call(host, 'start', { ...options, position, loops: loopsOf(host) } satisfies LoadOptions),
+        this.call(host, 'start', {
+          ...options,
+          position,
+          loops: loopsOf(host),
+          pauseMs: pauseOf(host),
+        } satisfies LoadOptions),
       ),
     )
     let records: LoadRecords[]

@@ -6,7 +6,6 @@
  * 1. Times come from the machine's monotonic clock, so the histories of all processes can be merged.
  * 2. No call may fail, except a transaction, which may have a short timeout, and the work under a lock that is lost.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'chai'
 import type { TransactionRecord } from '../../../sim/serializability/history.js'
 import { isTransient } from '../../../src/base/retry.js'
@@ -15,6 +14,7 @@ import type { Node, Watch } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { History, type Operation, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { Pace } from '../../processes/support/pace.js'
 import { TransactionLoad } from '../../processes/support/transaction-load.js'
 import { until } from '../../support/conditions.js'
 
@@ -28,6 +28,7 @@ export interface LoadOptions {
   readonly seed: number
   /** Distinguishes the processes. */
   readonly position: number
+  /** The mean pause between the steps of a loop, while no test waits for it. */
   readonly pauseMs: number
   readonly loops: readonly LoopName[]
 }
@@ -54,6 +55,7 @@ export class HostLoad {
   readonly #doneJobs = new Set<number>()
   /** For each loop, when its last successful step began. */
   readonly #succeededMs = new Map<LoopName, number>()
+  readonly #paces = new Map<LoopName, Pace>()
   readonly #loops: Promise<unknown>[]
   readonly #failures: unknown[] = []
   #watchedVersion = 0
@@ -84,6 +86,8 @@ export class HostLoad {
   async #repeat(name: LoopName): Promise<void> {
     const { seed, prefix, position, pauseMs } = this.#options
     const random = new SeededRandom(seed, `${prefix} ${position} ${name}`)
+    const pace = new Pace(pauseMs, random)
+    this.#paces.set(name, pace)
     const step = {
       registers: () => this.#useRegisters(random),
       counter: () => this.#increment(),
@@ -101,7 +105,7 @@ export class HostLoad {
       } catch (error) {
         if (!isExpected(name, error)) throw error
       }
-      await sleep(random.integer(0, 2 * pauseMs))
+      await pace.pause()
     }
   }
 
@@ -144,12 +148,14 @@ export class HostLoad {
   /** Resolves when each of the loops has completed a step that began after this call. */
   progress(loops = this.#options.loops): Promise<void> {
     const sinceMs = nowMs()
+    for (const name of loops) this.#paces.get(name)?.hurry(1)
     const stalled = () => loops.filter((name) => (this.#succeededMs.get(name) ?? 0) < sinceMs)
     return this.#until(() => stalled().length === 0, stalled)
   }
 
   async stop(): Promise<LoadRecords> {
     this.#isStopping = true
+    for (const pace of this.#paces.values()) pace.hurry(1)
     await Promise.all(this.#loops)
     await Promise.all([this.#watch.close(), this.#worker?.close()])
     if (this.#failures.length > 0) throw this.#failures[0]

@@ -61,13 +61,14 @@ export class Backups {
   }
 
   async #takeUntil(work: Promise<unknown>): Promise<void> {
-    const { random } = this.#options
+    const { random, load } = this.#options
     let isDone = false
     void work.finally(() => {
       isDone = true
     })
     while (!isDone) {
       const error = await this.#take(random.chance(0.3) ? random.integer(1, 1000) : maxTimeoutMs)
+      await load.rest(1, work)
       if (error === null) continue
       if (!(error instanceof UnavailableError)) throw error
       this.failed++

@@ -11,8 +11,9 @@ import type { Load } from './load.js'
 
 /** A check must end by itself, whatever the fault. */
 const timeoutMs = 120_000
-/** The writes per key between two checks, so that checks do not take the processor from the load. */
-const writesBetweenChecks = 10
+const retryMs = 200
+/** In pauses of the load, so that checks do not take the processor from it. */
+const restBetweenChecks = 5
 
 export class Checks {
   readonly #operator: Node
@@ -54,7 +55,7 @@ export class Checks {
     })
     while (!isDone) {
       await this.run()
-      await Promise.race([load.progress(writesBetweenChecks), ended])
+      await load.rest(restBetweenChecks, ended)
     }
   }
 
@@ -67,6 +68,8 @@ export class Checks {
         return report.outcome === 'equal'
       },
       () => report,
+      undefined,
+      retryMs,
     )
   }
 }

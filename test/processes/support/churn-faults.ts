@@ -9,11 +9,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses } from '../../../scripts/workspace.js'
 import type { BootstrapOptions, ClusterNode } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
 import { join, leave, move } from './churn.js'
 import type { Fault, FaultContext } from './fault.js'
-import { addressOf, type ProcessCluster } from './process-cluster.js'
+import { addressOf, type ProcessCluster, untilReported } from './process-cluster.js'
 
 /**
  * A removed node closes once its groups no longer need it, or after this timeout, which must not be reached while the
@@ -91,7 +90,7 @@ async function restartEdited(
 export async function expectRefused(node: NodeProcess, code: string): Promise<void> {
   try {
     await node.start()
-    await until(async () => (await node.status()).failure?.code === code, `${node.id} fails with ${code}`)
+    await untilReported(async () => (await node.status()).failure?.code === code, `${node.id} fails with ${code}`)
   } catch (error) {
     if (!(error instanceof StartFailedError) || error.code !== code) throw error
   }
@@ -125,7 +124,7 @@ export const churnFaults = {
       const old = random.pick(cluster.nodes)
       const replacement = random.pick(cluster.spares)
       await join(context, replacement)
-      await until(async () => (await replacement.status()).state === 'member', `${replacement.id} has joined`)
+      await untilReported(async () => (await replacement.status()).state === 'member', `${replacement.id} has joined`)
       cluster.reserve(old)
       const diesFirst = random.chance(0.5)
       if (diesFirst) await old.kill()

@@ -30,6 +30,7 @@ import {
   type Target,
   writeTables,
 } from './file-damage.js'
+import { untilReported } from './process-cluster.js'
 
 /** LevelDB stores three lengths before the part of a key that is its own, and eight bytes after the key. */
 const keyMarginBytes = 8
@@ -175,7 +176,7 @@ async function findAndRepair(context: FaultContext, victim: NodeProcess, damage:
     return victim.corruptions.length > 0
   }
   const isFoundByRead = await isFound()
-  await until(async () => (await checks.run()).outcome !== 'incomplete', 'a complete check')
+  await untilReported(async () => (await checks.run()).outcome !== 'incomplete', 'a complete check')
   if (await isFound()) damages[isFoundByRead ? 'foundByRead' : 'foundByCheck']++
   else if (await damage.isLive()) throw new Error('The check did not find the damage')
   else damages.discarded++
@@ -207,7 +208,7 @@ function damageFault(hazards: string, inflict: Inflict, { isCompacted = false, i
           isKilled && killDuringRepair(context, victim),
           findAndRepair(context, victim, damage, random.chance(0.75)),
         ])
-        await until(() => tryToLead(context, victim), `${victim.id} leads its groups`)
+        await untilReported(() => tryToLead(context, victim), `${victim.id} leads its groups`)
         const [outdated] = await coldKeys.findOutdated(operator.kv)
         if (outdated !== undefined) throw new Error(`The repair was incomplete: ${outdated}`)
         // A node sets its data aside only twice, unless an operator deletes the copies.

@@ -18,6 +18,7 @@ import { damageFaults } from './damage-faults.js'
 import type { Fault, FaultContext } from './fault.js'
 import { clientEnd, type LinkProxy } from './link-proxy.js'
 import { machineFaults } from './machine-faults.js'
+import { untilReported } from './process-cluster.js'
 
 /** Longer than the maximum randomized election timeout (twice the configured one), and than any leader lease. */
 const minPauseMs = 550
@@ -32,7 +33,7 @@ const anyNode = ({ cluster, random }: FaultContext): NodeProcess => random.pick(
  */
 async function anyLeader({ cluster, random }: FaultContext): Promise<NodeProcess> {
   let leaders: NodeProcess[] = []
-  await until(async () => {
+  await untilReported(async () => {
     const leaderships = [...(await cluster.leaders())].filter(([group]) => group !== metaGroup)
     leaders = [...new Set(leaderships.map(([, leader]) => leader))]
     return leaders.length > 0
@@ -102,7 +103,7 @@ async function withLinkFault(
 
 /** Checks that a node whose disk failed keeps running and reports the failure in its status and as an event. */
 async function expectStorageFailure(node: NodeProcess): Promise<void> {
-  await until(async () => (await node.status()).failure !== null, `${node.id} reports that its storage failed`)
+  await untilReported(async () => (await node.status()).failure !== null, `${node.id} reports that its storage failed`)
   const { failure } = await node.status()
   if (failure?.code !== 'STORAGE_FAILED')
     throw new Error(`${node.id} failed with ${JSON.stringify(failure)}, expected STORAGE_FAILED`)
@@ -234,7 +235,7 @@ export const faults = {
       try {
         await disk.fill(random.integer(0, 64) * 1024)
         let filledMs = performance.now()
-        await until(async () => {
+        await untilReported(async () => {
           // The node may have freed space by deleting obsolete files.
           if (performance.now() - filledMs > refillMs) {
             await disk.fill(0)
@@ -263,7 +264,7 @@ export const faults = {
         await disk.free()
         if (!node.running) await node.start()
         // Until then, a fault of another node rightly makes the groups refuse writes.
-        await until(async () => (await node.status()).diskSpace?.state !== 'full', 'the node has space again')
+        await untilReported(async () => (await node.status()).diskSpace?.state !== 'full', 'the node has space again')
       }
     },
   },

@@ -18,6 +18,7 @@ import { isTransient } from '../../../src/base/retry.js'
 import { ConditionFailedError, type KV, OutcomeUnknownError, type Store } from '../../../src/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { Pace } from './pace.js'
 import { assertPointInTime, type BackupContent } from './point-in-time.js'
 import { TransactionLoad } from './transaction-load.js'
 
@@ -56,7 +57,7 @@ export class Load {
   readonly #seed: number
   readonly #pauseMs: number
   readonly #describeCluster: () => Promise<string>
-  #loops: Promise<void>[] = []
+  #workers: { readonly pace: Pace; readonly isOwner: boolean; readonly done: Promise<void> }[] = []
   #stopping = false
   #failure: unknown
   #waits: Wait[] = []
@@ -64,8 +65,8 @@ export class Load {
 
   /**
    * `prefix` separates this load's keys from those of other loads. `describeCluster` provides diagnostics when writes
-   * stall. Each worker waits `pauseMs` between its operations, because the load exists to find bugs, not to saturate
-   * the machine.
+   * stall. Each worker waits `pauseMs` on average between its operations, except during `progress`, because the load
+   * exists to find bugs, not to saturate the machine.
    */
   constructor(
     clients: readonly Store[],
@@ -94,7 +95,9 @@ export class Load {
   start(): void {
     const run = (name: string, make: (client: KV, random: SeededRandom) => () => Promise<void>) => {
       const random = new SeededRandom(this.#seed, `${this.#prefix} ${name}`)
-      this.#loops.push(this.#loop(make(this.#clients[this.#loops.length % this.#clients.length]!, random)))
+      const pace = new Pace(this.#pauseMs, new SeededRandom(this.#seed, `${this.#prefix} pauses of ${name}`))
+      const step = make(this.#clients[this.#workers.length % this.#clients.length]!, random)
+      this.#workers.push({ pace, isOwner: this.ownedKeys.includes(name), done: this.#loop(step, pace) })
     }
     for (const key of this.ownedKeys) run(key, (client, random) => this.#owner(client, random, key))
     for (let at = 0; at < contenders; at++)
@@ -108,13 +111,13 @@ export class Load {
     run('bursts', (_, random) => () => this.transactions.useBursts(random.pick(this.#stores), random))
   }
 
-  async #loop(step: () => Promise<void>): Promise<void> {
+  async #loop(step: () => Promise<void>, pace: Pace): Promise<void> {
     try {
       while (!this.#stopping) {
         await step().catch((error: unknown) => {
           if (!isTransient(error, { idempotent: true })) throw error
         })
-        await sleep(this.#pauseMs)
+        await pace.pause()
       }
     } catch (error) {
       this.#failure ??= error
@@ -201,6 +204,8 @@ export class Load {
    */
   async progress(count = 2): Promise<void> {
     if (this.#failure !== undefined) throw this.#failure
+    // The owners go on beyond `count`, so that a fault that follows this wait meets writes in flight.
+    for (const { pace, isOwner } of this.#workers) pace.hurry(isOwner ? count + 2 : 2)
     let timer: NodeJS.Timeout | undefined
     try {
       await new Promise<void>((resolve, reject) => {
@@ -215,6 +220,11 @@ export class Load {
     } finally {
       clearTimeout(timer)
     }
+  }
+
+  /** Paces other work that repeats beside the load: waits for `count` mean pauses of a worker, or until `work` settles. */
+  async rest(count: number, work: Promise<unknown>): Promise<void> {
+    await Promise.race([sleep(count * this.#pauseMs, undefined, { ref: false }), Promise.allSettled([work])])
   }
 
   /**
@@ -235,7 +245,8 @@ export class Load {
   /** Stops all workers. Rejects with the error that stopped one of them early, if any. */
   async stop(): Promise<void> {
     this.#stopping = true
-    await Promise.all(this.#loops)
+    for (const { pace } of this.#workers) pace.hurry(1)
+    await Promise.all(this.#workers.map(({ done }) => done))
     // A wait that its caller has abandoned would keep the process alive until it times out.
     for (const { reject } of this.#waits.splice(0)) reject(new Error('The load has stopped'))
     if (this.#failure !== undefined) throw this.#failure

@@ -12,9 +12,10 @@ import { until } from '../../support/conditions.js'
 import type { NodeProcess } from '../../support/node-process.js'
 import { expectRefused } from './churn-faults.js'
 import type { Fault, FaultContext } from './fault.js'
+import { untilReported } from './process-cluster.js'
 
 const zoneCount = 3
-const pollMs = 100
+const pollMs = 300
 
 /** Stops a node, copies its directory, and restarts it. Runs `work` with the copy's path, and then deletes the copy. */
 async function withCopy(
@@ -74,7 +75,7 @@ export const machineFaults = {
       await load.progress()
       // A count needs the leaders of all data groups.
       await operator.kv.count()
-      await until(async () => (await cluster.leaders()).has(metaGroup), 'the meta group has a leader')
+      await untilReported(async () => (await cluster.leaders()).has(metaGroup), 'the meta group has a leader')
       await Promise.all(lost.map((node) => node.start()))
     },
   },
@@ -99,7 +100,7 @@ export const machineFaults = {
       const isRecognized = async () =>
         (await victim.status()).failedReplicas?.some(({ isOldCopy }) => isOldCopy) === true
       const isElected = async () => (await cluster.leaders()).has(group)
-      await until(async () => (await isRecognized()) || isElected(), 'the old copy is recognized', undefined, pollMs)
+      await untilReported(async () => (await isRecognized()) || isElected(), 'the old copy is recognized')
       // Later, the diverged replicas may only stall, and a timeout would not name the cause.
       if (await isElected()) throw new Error(`Group ${group} has elected a leader with the vote of an old copy`)
       await Promise.all(cluster.nodes.filter(({ running }) => !running).map((node) => node.start()))

@@ -29,8 +29,10 @@ const shortLogs = { compactLogEntries: 100, flushBytes: 16 * 1024, flushAfterMs:
 const stableTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 100 }
 const smallDiskBytes = 4 * 1024 ** 3
 
-/** Asking every process for its status is too expensive to do as often as other conditions are checked. */
-const statusPollMs = 50
+/** Like `until`, for a condition that asks processes for their status, which is too expensive to do as often. */
+export function untilReported(condition: () => Promise<boolean>, what: string | (() => unknown)): Promise<void> {
+  return until(condition, what, undefined, 100)
+}
 
 export interface ProcessClusterOptions {
   /** The number of initial members. */
@@ -282,19 +284,17 @@ export class ProcessCluster {
     let last: ProcessStatus[] = []
     let problem: string | null = null
     const committed = new Map<number, number>()
-    await until(
+    await untilReported(
       async () => {
         last = await this.statuses()
         problem = this.#findProblem(last) ?? this.#findStaleMap(last)
         return problem === null
       },
       () => `the cluster is healthy: ${problem}`,
-      undefined,
-      statusPollMs,
     )
     for (const { group, commitIndex } of last.flatMap(({ groups }) => groups))
       committed.set(group, Math.max(committed.get(group) ?? 0, commitIndex))
-    await until(
+    await untilReported(
       async () => {
         last = await this.statuses()
         return last.every(({ groups }) =>
@@ -302,8 +302,6 @@ export class ProcessCluster {
         )
       },
       () => `all nodes have applied ${JSON.stringify([...committed])}: ${JSON.stringify(last)}`,
-      undefined,
-      statusPollMs,
     )
   }
 

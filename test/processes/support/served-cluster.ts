@@ -13,13 +13,14 @@ import { main } from '../../command/support.js'
 import { type ExitStatus, isRunning, killChild, spawnChild } from '../../support/child.js'
 import { until } from '../../support/conditions.js'
 import { firstSeed } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 import { Load } from './load.js'
 import type { Stage } from './scenarios.js'
 import type { SyncFaults } from './sync-faults.js'
 
-const pollMs = 100
+const pollMs = 200
 /** Several clusters share the machine. */
-const loadPauseMs = 100
+const loadPauseMs = sized(1000, 100)
 
 export class ServedMember {
   readonly id: string
@@ -113,7 +114,7 @@ export class ServedCluster {
       async () => condition(await this.client.clusterStatus()),
       () => this.#describe(),
       undefined,
-      3 * pollMs,
+      2 * pollMs,
     )
   }
 

@@ -2,6 +2,7 @@
 import { InvalidArgumentError, type Node, UnavailableError } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
+import type { Load } from './load.js'
 
 /** A move can time out because it competes with rebalancing, or because its group has no leader for a long time. */
 const timeoutMs = 5000
@@ -21,7 +22,7 @@ export class ShardMoves {
   }
 
   /** Moves shards until `work` settles. */
-  async during(work: Promise<unknown>): Promise<void> {
+  async during(work: Promise<unknown>, load: Load): Promise<void> {
     let isDone = false
     const noteEnd = () => {
       isDone = true
@@ -30,6 +31,7 @@ export class ShardMoves {
     while (!isDone) {
       const { group } = this.#random.pick(this.#operator.cluster.groups())
       await this.#move(this.#random.integer(0, shards - 1), group)
+      await load.rest(1, work)
     }
   }
 

@@ -59,7 +59,10 @@ export class Snapshots {
       this.failed++
     }
     const loop = async (kv: Store) => {
-      while (!isDone) await this.#take(kv).catch(onError)
+      while (!isDone) {
+        await this.#take(kv).catch(onError)
+        await this.#load.rest(2, work)
+      }
     }
     await Promise.all(this.#stores.map(loop))
   }

@@ -39,7 +39,7 @@ static void block_in(const char *modes, int file, const char *path) {
   int delay_ms;
   if (!strchr(modes, mode(file, path, &delay_ms))) return;
   close(open(getenv("QUORATE_SYNC_BLOCKED"), O_WRONLY | O_CREAT | O_CLOEXEC, 0600));
-  while (strchr(modes, mode(file, path, &delay_ms))) usleep(10000);
+  while (strchr(modes, mode(file, path, &delay_ms))) usleep(30000);
 }
 
 static int works(int file) {

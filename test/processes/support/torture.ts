@@ -63,7 +63,7 @@ export interface TortureOptions {
    * Default: only at the end, and after damage.
    */
   readonly checkEvery?: number
-  /** The pause between the operations of each worker. Default 5. */
+  /** The mean pause between the operations of each worker, while no fault waits for the load. Default 5. */
   readonly pauseMs?: number
   readonly onRound?: (round: number, fault: string, seconds: number) => void
 }
@@ -253,7 +253,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
             backups?.during(ended),
             archives?.during(ended),
             prepared.then(() => snapshots?.during(ended)),
-            moves?.during(ended),
+            moves?.during(ended, load),
             isChecked && checks.during(ended, load),
           ])
           for (const end of ends) if (end.status === 'rejected') throw end.reason

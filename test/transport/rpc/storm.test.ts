@@ -11,6 +11,7 @@ import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { networkPresets } from '../../../src/transport/memory.js'
 import { Channel, type Messenger } from '../../../src/transport/rpc/messenger.js'
 import { seedRange } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 import { pattern, World } from '../support/simulated-nodes.js'
 
 const addresses = ['a', 'b', 'c', 'd']
@@ -143,8 +144,8 @@ async function storm(seed: number): Promise<Outcome> {
 }
 
 describe('Messenger under random faults', () => {
-  it('settles each request once, delivers messages intact and leaks no state, for several seeds', async () => {
-    for (const seed of seedRange(6)) {
+  it('settles each request once, delivers messages intact and leaks no state', async () => {
+    for (const seed of seedRange(sized(1, 6))) {
       const { replied, failed, delivered } = await storm(seed)
       // The run must have had both failures and successes to be meaningful.
       expect(Math.min(replied, failed, delivered), `seed ${seed}`).to.be.above(50)

@@ -13,6 +13,7 @@ import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-c
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type TcpSecurity, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
+import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
 import { threadModes } from '../../support/thread-mode.js'
@@ -269,7 +270,7 @@ for (const thread of threadModes)
           for (const transport of [...transports.values(), clientTransport]) {
             transport.secure(step)
             const before = writes
-            while (writes < before + 20) await Promise.race([writing, new Promise((resolve) => setImmediate(resolve))])
+            await Promise.race([writing, until(() => writes >= before + 20, 'more writes')])
           }
         isFinished = true
         await writing

@@ -34,9 +34,11 @@ async function visit(location: string, env: NodeJS.ProcessEnv, from = root) {
       const node = await openNode({ id: 'a', location: ${JSON.stringify(location)}, transport, bootstrap: true })
       const { version } = await node.kv.put('visits', '')
       const { leveldb, warnings } = node.status()
-      const server = (await import('node:http')).createServer(statusHandler(node)).listen(0, '127.0.0.1')
+      const { createServer, get } = await import('node:http')
+      const server = createServer(statusHandler(node)).listen(0, '127.0.0.1')
       await new Promise((resolve) => server.once('listening', resolve))
-      const metrics = await (await fetch('http://127.0.0.1:' + server.address().port + '/metrics')).text()
+      const response = await new Promise((resolve) => get('http://127.0.0.1:' + server.address().port + '/metrics', resolve))
+      const metrics = Buffer.concat(await response.toArray()).toString()
       server.close().closeAllConnections()
       const metric = /^quorate_leveldb_verifies_checksums.* (\\d)$/m.exec(metrics)[1]
       console.log(JSON.stringify({ version, ...leveldb, metric, warning: warnings.find((text) => /LevelDB/.test(text)) }))

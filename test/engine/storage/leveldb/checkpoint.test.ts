@@ -14,6 +14,7 @@ import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { newSeed } from '../../../support/seed.js'
+import { sized } from '../../../support/thorough.js'
 
 type Level = ClassicLevel<string, Buffer>
 
@@ -35,7 +36,8 @@ class BusyDatabase {
   readonly level: Level
   /** The number of writes of each key. Every fifth write is a delete. */
   readonly #writes = new Uint32Array(4000)
-  #isHeld = false
+  /** Settles when the writes may continue. */
+  #pause: Promise<void> | null = null
   #pendingWrite: Promise<void> = Promise.resolve()
 
   constructor(level: Level, random: SeededRandom) {
@@ -72,20 +74,20 @@ class BusyDatabase {
       while (!isDone) {
         this.#pendingWrite = this.write(1)
         await this.#pendingWrite
-        while (this.#isHeld) await new Promise((resolve) => setImmediate(resolve))
+        while (this.#pause !== null) await this.#pause
       }
     })()
     try {
-      await run(async (copy) => {
-        this.#isHeld = true
-        await this.#pendingWrite
-        try {
+      await run((copy) => {
+        const copied = this.#pendingWrite.then(async () => {
           const result = await copy()
           held = this.content
           return result
-        } finally {
-          this.#isHeld = false
-        }
+        })
+        this.#pause = Promise.allSettled([copied]).then(() => {
+          this.#pause = null
+        })
+        return copied
       })
     } finally {
       isDone = true
@@ -138,10 +140,11 @@ describe('checkpoints', () => {
       }
     })
 
-  it('are exact despite concurrent writes and compactions, and leave the database intact', () => copyUnderLoad(15))
+  it('are exact despite concurrent writes and compactions, and leave the database intact', () =>
+    copyUnderLoad(sized(5, 15)))
 
   it('copy the tables if hard links are unavailable', () =>
-    copyUnderLoad(5, {
+    copyUnderLoad(sized(2, 5), {
       linkFile: () => Promise.reject(Object.assign(new Error('operation not permitted'), { code: 'EPERM' })),
     }))
 

@@ -13,6 +13,7 @@ import { requireOwnBuild } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
 import { Reaper } from '../../../support/reaper.js'
 import { newSeed } from '../../../support/seed.js'
+import { sized } from '../../../support/thorough.js'
 
 const options = { cacheBytes: 1 << 20, writeBufferBytes: 256 * 1024 }
 const allKeys = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff) }
@@ -41,7 +42,7 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
     const zeros = Buffer.alloc(32 << 20)
     const program = new URL('../../support/full-disk-writer.js', import.meta.url)
     let [acknowledged, refusals] = [0, 0]
-    for (let run = 0; run < 6; run++) {
+    for (let runs = sized(3, 6); runs > 0; runs--) {
       const child = forkChild(program, [location, `${seed}`, `${acknowledged}`], { reaper })
       try {
         for (let step = 0; step < 250; step++) {

@@ -12,6 +12,7 @@ import { SeededRandom } from '../../../../../src/testing/seeded-random.js'
 import { failureOf } from '../../../../support/conditions.js'
 import { withTempDirectory } from '../../../../support/directories.js'
 import { newSeed } from '../../../../support/seed.js'
+import { sized } from '../../../../support/thorough.js'
 
 const options = { cacheBytes: 1 << 20, writeBufferBytes: 64 * 1024 }
 const keyOf = (number: number) => `key ${String(number).padStart(5, '0')}`
@@ -42,7 +43,9 @@ describe('the files of a LevelDB', () => {
       const { name, path, bytes } = await writeTable(location, values)
       expect(await verifyFiles(location)).to.deep.equal([])
       const kinds = new Set<string>()
-      for (let at = 0; at < bytes.length; at++) {
+      // The data blocks are alike, so a sample of their bytes will do. The other parts are at the end of the table.
+      const [stride, lastBytes] = [sized(11, 1), 400]
+      for (let at = 0; at < bytes.length; at += at < bytes.length - lastBytes ? stride : 1) {
         const flipped = Buffer.from(bytes)
         flipped[at]! ^= 1 << random.integer(0, 7)
         writeFileSync(path, flipped, { flag: 'r+' })
@@ -153,7 +156,7 @@ describe('the files of a LevelDB', () => {
         return mutated
       }
       const outcomes = new Set<string>()
-      for (let run = 0; run < 5000; run++) {
+      for (let runs = sized(1500, 5000); runs > 0; runs--) {
         outcomes.add(`compressed ${parses(() => [...entriesOf(decompress(mutate(compressed)))])}`)
         outcomes.add(`plain ${parses(() => [...entriesOf(mutate(decompress(compressed)))])}`)
       }

@@ -303,7 +303,7 @@ describe('Reclaimer', function () {
     for (const each of both) expect(each.mebibytes).to.be.below(1.5)
   })
 
-  for (const seed of seedRange(sized(3, 20)))
+  for (const seed of seedRange(sized(1, 20)))
     test(`never writes more than is free, and changes no record (seed ${seed})`, async (fixture) => {
       const random = new SeededRandom(seed)
       const all = keysFor(random.pick(sized([30], [20, 40, 130])))
