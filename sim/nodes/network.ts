@@ -71,7 +71,7 @@ export class SimulatedNetwork {
   /** Called before an endpoint sends a frame. This is a crash point for its process. */
   onOperation: (address: Address) => void = () => {}
   readonly #endpoints = new Map<Address, SimulatedEndpoint>()
-  readonly #links = new Map<string, Link>()
+  readonly #links = new Map<Address, Map<Address, Link>>()
   readonly #count: (fault: string) => void
 
   constructor(world: World, model: NetworkModel, count: (fault: string) => void) {
@@ -86,9 +86,9 @@ export class SimulatedNetwork {
   }
 
   link(from: Address, to: Address): Link {
-    const name = `${from}>${to}`
-    let link = this.#links.get(name)
+    let link = this.#links.get(from)?.get(to)
     if (link === undefined) {
+      const name = `${from}>${to}`
       link = {
         random: this.world.stream(`link ${name}`),
         disconnects: 0,
@@ -99,7 +99,7 @@ export class SimulatedNetwork {
         lastArrivalUs: 0,
         queuedBytes: 0,
       }
-      this.#links.set(name, link)
+      this.#links.set(from, (this.#links.get(from) ?? new Map<Address, Link>()).set(to, link))
     }
     return link
   }
@@ -135,7 +135,7 @@ export class SimulatedNetwork {
 
   /** Reconnects and unclogs all links. */
   heal(): void {
-    for (const link of this.#links.values()) {
+    for (const link of [...this.#links.values()].flatMap((links) => [...links.values()])) {
       link.disconnects = 0
       link.silences = 0
       link.cloggedUntilUs = 0

@@ -217,6 +217,7 @@ describe('the KV suite', () => {
         // One failure and one pass settle both assertions.
         if (failed.length > 0 && failed.length < count) break
       }
+      console.log('CPU', Broken.name, count, failed)
       expect(failed).not.to.deep.equal([])
       expect(failed.length).to.be.lessThan(count)
     })

@@ -68,7 +68,9 @@ class Watcher {
     const { process, node, state } = home(this.#plan.client)
     if (process !== null && node !== null && state === 'up' && process !== this.#process) {
       this.#process = process
-      this.#clusterId = () => node.status().clusterId
+      let clusterId: string | undefined
+      // A status is too expensive to build for each cursor.
+      this.#clusterId = () => (clusterId ??= node.status().clusterId)
       process.complete(0, () => void this.#watch(process, node.kv))
     }
     world.schedule(pollIntervalUs, () => this.#poll())

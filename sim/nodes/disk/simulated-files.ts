@@ -31,10 +31,11 @@ export class StoredFile {
     this.bytes = new Uint8Array(size)
   }
 
-  /** Stores the sectors of a write that match the predicate. */
-  store({ bytes, position }: Write, isWritten: (sector: number) => boolean): void {
+  /** Stores the sectors of a write that match the predicate, by default all of them. */
+  store({ bytes, position }: Write, isWritten?: (sector: number) => boolean): void {
+    if (isWritten === undefined && position + bytes.length <= this.bytes.length) return this.bytes.set(bytes, position)
     for (let start = 0; start < bytes.length; start += sectorBytes) {
-      if (!isWritten(start / sectorBytes)) continue
+      if (isWritten?.(start / sectorBytes) === false) continue
       if (position + start >= this.bytes.length) {
         const longer = new Uint8Array(position + bytes.length)
         longer.set(this.bytes)
@@ -97,14 +98,14 @@ export class SimulatedFiles {
     return {
       read: (position, length) => this.#read(process, () => file.bytes.slice(position, position + length)),
       write: (bytes, position) => {
-        const write = { bytes: Uint8Array.from(bytes), position, note: this.note }
+        const write = { bytes: new Uint8Array(bytes), position, note: this.note }
         // Writing a durable frame again changes nothing, whichever of its sectors are written.
         if (process.alive && file.cached === null && file.holds(write)) return Promise.resolve()
         this.note = null
         const written = this.#change(process, model.syncMeanUs, (error) => {
           if (error !== null) return this.#interrupt()
           this.#inFlight = null
-          file.store(write, () => true)
+          file.store(write)
           this.#report(write)
         })
         if (!process.alive) return written

@@ -1,8 +1,7 @@
-/** Tests the co-location of the leaders of busy groups, with stub replicas and on real nodes. */
+/** Tests the co-location of the leaders of busy groups, with stub replicas and on whole nodes in simulated time. */
 import { expect } from 'chai'
 import { LeaderColocation, type SampledReplica } from '../../../src/cluster/balance/leader-colocation.js'
-import { TestCluster } from '../../support/cluster.js'
-import { until } from '../../support/conditions.js'
+import { withSimulatedCluster } from '../check/support.js'
 
 const same = () => ['a', 'b', 'c']
 
@@ -38,36 +37,35 @@ describe('leader co-location', () => {
     expect(placesOf(['a', 'a', 'd', 'b', 'd'], 1000, membersOf)).to.deep.equal(['a', 'a', 'd', 'd', 'd'])
   })
 
-  it('moves the leaders of busy groups to one node, but respects a manual transfer', async function () {
-    this.timeout(600_000)
-    const cluster = await TestCluster.open(3)
-    let isWriting = true
-    const { kv } = cluster.nodes.get('n1')!
-    // Read below, which may come before any writer's first put is through: leaders can be on one node from the start.
-    await kv.put('key 0 0', 'value')
-    const writers = Array.from({ length: 16 }, async (_, writer) => {
-      for (let count = 0; isWriting; count++) await kv.put(`key ${writer} ${count % 100}`, 'value')
-    })
-    const leaders = () =>
-      [...cluster.nodes.values()].flatMap((node) =>
-        node.status().groups.flatMap(({ group, role }) => (role === 'leader' && group > 0 ? [node.id] : [])),
-      )
-    try {
-      await until(() => leaders().length > 1 && new Set(leaders()).size === 1)
-      const [place] = leaders()
-      const other = [...cluster.nodes.keys()].find((id) => id !== place)!
-      await cluster.nodes.get('n1')!.cluster.transfer(1, other)
-      const written = async () => (await kv.get('key 0 0'))!.version
-      // Time enough for several looks, by what is written meanwhile.
-      const version = await written()
-      // Each round has its own time limit, because a single one would demand a minimum throughput.
-      for (let round = 0; round <= 20; round++)
-        await until(async () => (await written()) > version + round, 'another round of writes')
-      expect(leaders()).to.include(other)
-    } finally {
-      isWriting = false
-      await Promise.all(writers)
-      await cluster.close()
-    }
-  })
+  it('moves the leaders of busy groups to one node, but respects a manual transfer', () =>
+    withSimulatedCluster(
+      'abc',
+      async (cluster) => {
+        const { runtime } = cluster
+        const leaders = () => [cluster.leaderOf(1), cluster.leaderOf(2)]
+        const haveLeaders = () => !leaders().includes(undefined)
+        const areTogether = () => haveLeaders() && new Set(leaders()).size === 1
+        // Only elections can separate the leaders, because the result of a transfer would be respected.
+        while (areTogether()) {
+          const leader = cluster.leaderOf(1)!
+          await cluster.stop(leader)
+          await (await cluster.start(leader)).ready()
+          await cluster.until(haveLeaders, 100)
+        }
+        const { kv } = await cluster.openClient()
+        const write = async (durationMs: number) => {
+          for (const endMs = runtime.nowMs() + durationMs; runtime.nowMs() < endMs; await runtime.sleep(15))
+            await Promise.all(Array.from({ length: 8 }, (_, at) => kv.put(`key ${at}`, 'value')))
+        }
+        await write(4000)
+        expect(areTogether()).to.equal(true)
+        // Of two nodes with one leader each, the rule prefers the first, so it would never choose c.
+        const place = cluster.leaderOf(1)
+        expect(place).to.not.equal('c')
+        await cluster.node('a').cluster.transfer(1, 'c')
+        await write(4000)
+        expect(leaders()).to.deep.equal(['c', place])
+      },
+      { groups: 2 },
+    ))
 })

@@ -8,6 +8,7 @@ import { MoveAction } from '../../../src/kv/codec/move-entry.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { keyOf, type SlowLab, slowScenario as scenario } from '../../labs/support/slow-lab.js'
+import { sized } from '../../support/thorough.js'
 
 /** Lets server 0 start a move, for each part of which a server needs `partMs`, and then makes server 1 the leader. */
 async function deposeDuringMove(lab: SlowLab, parts = 12, partMs = (_server: number): number => 1000) {
@@ -32,17 +33,18 @@ async function deposeDuringMove(lab: SlowLab, parts = 12, partMs = (_server: num
 }
 
 /** Writes new keys of the shard until it has moved, and checks all of them. */
-async function writeUntil(lab: SlowLab, moved: Promise<void>, bytes: number): Promise<void> {
+async function writeUntil(lab: SlowLab, moved: Promise<void>, bytes = 10, intervalMs = sized(250, 50)): Promise<void> {
   const kv = await lab.createClient()
   let isMoving = true
   let written = 0
+  const prefix = `${keyOf(0)} new `
   const write = async () => {
     for (; isMoving; written++)
-      await Promise.all([kv.put(keyOf(1000 + written), Buffer.alloc(bytes), { timeoutMs: 100_000 }), lab.sleep(50)])
+      await Promise.all([kv.put(prefix + written, Buffer.alloc(bytes), { timeoutMs: 100_000 }), lab.sleep(intervalMs)])
   }
   await Promise.all([write(), moved.finally(() => (isMoving = false))])
   lab.slowDisks(0.2)
-  for (let at = 0; at < written; at++) expect((await kv.get(keyOf(1000 + at)))?.version, `write ${at}`).to.be.above(0)
+  expect(await kv.count({ prefix })).to.equal(written)
 }
 
 const delayOn = (lab: SlowLab, server: number) => lab.servers[server]!.replica!.machine.moves.delays.get(0) ?? 0
@@ -52,7 +54,7 @@ describe('a shard move whose source elects another leader', () => {
     const { cluster, check, moved, count } = await deposeDuringMove(lab)
     expect(await cluster.explain(keyOf(0))).to.include({ leader: 'n2', stage: 'copying' })
     const purged = moved.then(() => lab.eventually('the source is purged', 1000, () => count('purged') === 1))
-    await writeUntil(lab, purged, 10)
+    await writeUntil(lab, purged)
     expect([count('offer'), count('resume')]).to.deep.equal([1, 0])
     await check()
   })
@@ -60,7 +62,7 @@ describe('a shard move whose source elects another leader', () => {
   scenario('has the new leader throttle writes that outrun it, until it ends', async (lab) => {
     const { moved, count } = await deposeDuringMove(lab, 4)
     const throttled = lab.eventually('writes are delayed', 60_000, () => delayOn(lab, 1) > 0)
-    await Promise.all([writeUntil(lab, moved, 2000), throttled])
+    await Promise.all([writeUntil(lab, moved, 2000, 50), throttled])
     expect(count('offer')).to.equal(1)
     await lab.eventually('the delay is lifted', 7000, () => delayOn(lab, 1) === 0)
   })
@@ -82,7 +84,7 @@ describe('a shard move whose source elects another leader', () => {
         return verify.call(this, shard)
       }
     })
-    const writing = writeUntil(lab, moved, 10)
+    const writing = writeUntil(lab, moved)
     await lab.eventually('the copy has ended', 60_000, () => isCopied)
     await lab.sleep(7000)
     expect(count('freeze')).to.equal(0)
@@ -100,13 +102,13 @@ describe('a shard move whose source elects another leader', () => {
         else void lab.pauseCaller(3000).then(() => send.call(this, replica, message))
       }
     })
-    await writeUntil(lab, moved, 10)
+    await writeUntil(lab, moved)
     expect([count('offer'), count('freeze')]).to.deep.equal([2, 1])
   })
 
   scenario('is started again if that replica sends too slowly for the writes', async (lab) => {
     const { moved, count } = await deposeDuringMove(lab, 4, (server) => (server === 0 ? 4000 : 0))
-    await writeUntil(lab, moved, 20_000)
+    await writeUntil(lab, moved, 20_000, 50)
     expect(count('offer')).to.equal(2)
   })
 
@@ -162,7 +164,7 @@ describe('a shard move whose source elects another leader', () => {
     lab.crashAll()
     await lab.restartAll()
     const { check, moved, count } = await deposeDuringMove(lab, 4)
-    await writeUntil(lab, moved, 10)
+    await writeUntil(lab, moved)
     expect(count('offer')).to.equal(2)
     await check()
   })
@@ -196,7 +198,7 @@ describe('a long shard move', () => {
     const check = await lab.fill(60, 30_000)
     const { terms } = lab
     lab.slowDisks(300)
-    await writeUntil(lab, cluster.moveShard(0, 2, { timeoutMs: 300_000 }), 1000)
+    await writeUntil(lab, cluster.moveShard(0, 2, { timeoutMs: 300_000 }), 1000, 50)
     expect(lab.terms - terms).to.be.above(10)
     await check()
   })

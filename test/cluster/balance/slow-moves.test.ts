@@ -6,6 +6,7 @@ import { isMoveEntry, MoveAction, readMoveEntry } from '../../../src/kv/codec/mo
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { keyOf, mib, type SlowLab, slowScenario as scenario } from '../../labs/support/slow-lab.js'
+import { thorough } from '../../support/thorough.js'
 
 /** Adds group 2, on three servers of its own, and fills shard 0. */
 async function prepare(lab: SlowLab, count: number, bytes: number) {
@@ -29,7 +30,7 @@ describe('a shard move on slow machines', () => {
     [1, 3],
     [0.25, 2],
   ] as const)
-    scenario(`sends values of ${valueMib} MiB once over links of ${speed} MiB/s, without elections`, async (lab) => {
+    scenario(thorough(`sends values of ${valueMib} MiB once over links of ${speed} MiB/s, without elections`, speed === 1), async (lab) => {
       const { cluster, check } = await prepare(lab, 2, valueMib * mib)
       const { sentBytes, terms } = lab
       lab.linkBytesPerSecond = speed * mib
@@ -42,7 +43,7 @@ describe('a shard move on slow machines', () => {
     })
 
   for (const seconds of [1.5, 6])
-    scenario(`finishes under writes when the disks of both groups need ${seconds} s for a value`, async (lab) => {
+    scenario(thorough(`finishes under writes when the disks of both groups need ${seconds} s for a value`, seconds < 6), async (lab) => {
       const cluster = await lab.controller()
       await cluster.addGroup()
       await lab.balanced(2)

@@ -12,6 +12,7 @@ import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { newSeed } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 
 interface Folder {
   readonly incarnation: number
@@ -343,7 +344,7 @@ describe('bootstrap', () => {
 
   it('activates the last member although another fails as soon as a majority is active', async () => {
     let lateMembers = 0
-    for (let seed = 0; seed < 40; seed++) {
+    for (let seed = 0; seed < sized(12, 40); seed++) {
       const world = new World(seed, 3, { maxDelayMs: 5, dropProbability: 0.1 })
       const active = () => world.ids.filter((id) => world.folders.get(id)!.role === 'founder')
       for (const id of world.ids) await world.start(id)
@@ -367,7 +368,7 @@ describe('bootstrap', () => {
       reorderMaxMs: 400,
     }
     const reached = { founded: 0, joined: 0, again: 0 }
-    for (let run = 0; run < 300; run++) {
+    for (let run = 0; run < sized(60, 300); run++) {
       const world = new World((seed + run) >>> 0, 2 + (run % 3), faults)
       const { random } = world
       for (const id of world.ids) await world.start(id)

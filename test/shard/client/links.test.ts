@@ -2,6 +2,7 @@
 import { expect } from 'chai'
 import type { Node } from '../../../src/index.js'
 import { withClient } from './uplink.js'
+import { sized } from '../../support/thorough.js'
 
 const leads = (node: Node) => node.status().groups.some(({ group, role }) => group === 1 && role === 'leader')
 const patient = { timeoutMs: 600_000 }
@@ -142,7 +143,8 @@ describe('a slow path to the leader', () => {
         await cluster.runtime.sleep(100)
         uplink.bytesPerMs = 100
         uplink.bytes = 0
-        for (let done = 0; done < 10; done++) {
+        const calls = sized(6, 10)
+        for (let done = 0; done < calls; done++) {
           if (events !== undefined) {
             await cluster.node(leader).kv.put('key', value)
             await (next ?? events.next())
@@ -152,6 +154,6 @@ describe('a slow path to the leader', () => {
           await cluster.runtime.sleep(5000)
         }
         await events?.return?.()
-        expect(uplink.bytes / value.length).to.be.below(15)
+        expect(uplink.bytes / value.length).to.be.below(calls + 5)
       }, 'abcdefg'))
 })

@@ -1,6 +1,7 @@
 /** A client that starts ten times as many calls as its link to the cluster can carry, in simulated time. */
 import { expect } from 'chai'
 import { type Scene, withClient } from './uplink.js'
+import { sized } from '../../support/thorough.js'
 
 const value = Buffer.alloc(20_000)
 const timeoutMs = 10_000
@@ -50,8 +51,9 @@ describe('ten times the load that a cluster can serve', () => {
               )
           return succeeded / seconds
         }
-        await openLoop(20)
-        const rate = await openLoop(20)
+        // Served in order, every call would miss its deadline after 11 s.
+        await openLoop(sized(12, 20))
+        const rate = await openLoop(sized(6, 20))
         await Promise.all(pending)
         expect(rate).to.be.above(0.8 * peak)
       }))

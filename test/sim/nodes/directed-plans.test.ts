@@ -1,0 +1,45 @@
+/** Tests that the product passes every directed plan, so that only an injected bug makes one fail. */
+
+import { expect } from 'chai'
+import { directedPlan, directedPlanNames } from '../../../sim/nodes/bugs/directed-plans.js'
+import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
+
+const stopSituations = [
+  ['stopsWithHungDisks', 'hung-disk'],
+  ['stopsWithCutLinks', 'cut-link'],
+  ['stopsWithWipedDisks', 'learner'],
+  ['stopsBesideMetaGroup', 'node-down'],
+] as const
+const withOwnTest: readonly string[] = ['corruptLeaders', 'lists', ...stopSituations.map(([name]) => name)]
+
+describe('the node simulator with a directed plan and no bug', function () {
+  this.timeout(600_000)
+  for (const name of directedPlanNames.filter((name) => !withOwnTest.includes(name)))
+    it(`finds no violation in ${name}`, async () => {
+      expect((await runNodeSimulation({ seed: 1, plan: directedPlan(name, 1) })).violation, name).to.equal(null)
+    })
+
+  it('finds no busy loop while a corrupt leader fetches a sound state', async () => {
+    // About two seeds in five reach that situation.
+    for (let seed = 2; seed <= 7; seed++)
+      expect((await runNodeSimulation({ seed, plan: directedPlan('corruptLeaders', seed) })).violation).to.equal(null)
+  })
+
+  for (const [name, situation] of stopSituations)
+    it(`gets both answers from checkStop in ${name}`, async () => {
+      const missing = new Set([`stop-safe-with-${situation}`, `stop-unsafe-with-${situation}`])
+      for (let seed = 1; seed <= 20 && missing.size > 0; seed++) {
+        const { violation, reached } = await runNodeSimulation({ seed, plan: directedPlan(name, seed) })
+        expect(violation).to.equal(null)
+        for (const state of Object.keys(reached)) missing.delete(state)
+      }
+      expect([...missing]).to.deep.equal([])
+    })
+
+  it('finishes every contending transaction in time when there are no faults', async () => {
+    const { violation, reached } = await runNodeSimulation({ seed: 2, plan: directedPlan('lists', 2) })
+    expect(violation).to.equal(null)
+    expect(reached['transaction-repeated']).to.be.greaterThan(10)
+    expect(Object.keys(reached).filter((state) => /^transaction-error|-unknown$/.test(state))).to.deep.equal([])
+  })
+})
