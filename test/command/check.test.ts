@@ -10,6 +10,7 @@ import { endOf } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
+import { inProcess } from './in-process.js'
 import { onTerminal, start } from './support.js'
 
 async function alterIn(location: string, hasChecksum: boolean): Promise<void> {
@@ -36,7 +37,7 @@ describe('quorate check', () => {
       const reported = await quorate('check', '--report-only', '--json', '--groups', '1')
       expect([reported.code, reported.error]).to.eql([3, ''])
       expect(statesOf(JSON.parse(reported.out) as CheckReport, 1)).to.equal('n1 equal, n2 equal, n3 odd')
-      const status = await quorate('status')
+      const status = await inProcess(cluster.directory, ['status', '--seeds', seed])
       expect(status.code).to.equal(1)
       expect(status.out).to.match(/last check of replicas at .* UTC: equal\nthe data of group 1 on n3 differs/)
 

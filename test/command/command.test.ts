@@ -1,5 +1,6 @@
 import { once } from 'node:events'
 import { lstat, readdir, stat, symlink, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { commands } from '../../src/command/commands.js'
@@ -9,7 +10,8 @@ import { Authority } from '../support/certificates.js'
 import { endOf, spawnChild } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
-import { withTempDirectory } from '../support/directories.js'
+import { freePorts, withTempDirectory } from '../support/directories.js'
+import { inProcess } from './in-process.js'
 import { main } from './support.js'
 
 const secret = 'a secret of more than thirty-two characters'
@@ -19,12 +21,10 @@ function start(...words: string[]) {
   return spawnChild(process.execPath, [main, ...words], { stdio: ['ignore', 'pipe', 'pipe'], env })
 }
 
-const quorate = (...words: string[]) => endOf(start(...words))
+const spawned = (...words: string[]) => endOf(start(...words))
+const quorate = (...words: string[]) => inProcess(tmpdir(), words, { QUORATE_SECRET: secret })
 
-describe('npx quorate', function () {
-  // These tests start many processes, one after another.
-  this.timeout(180_000)
-
+describe('npx quorate', () => {
   it('reads, writes, watches and describes a cluster that has a secret', async () => {
     const cluster = await TestCluster.open(3, { transport: (address) => tcp({ listen: address, secret }) })
     try {
@@ -37,10 +37,11 @@ describe('npx quorate', function () {
         watched += data
       })
       // There is no way to know when the watch starts, so write a key until the command prints a change.
-      await until(async () => {
+      const isWatching = async () => {
         await node.kv.put('users/first', '')
         return watched !== ''
-      })
+      }
+      await until(isWatching, 'the watch has started', 90_000, 100)
 
       expect(await ask('put', 'users/ada', '{"n":1}', '--if-version', '0')).to.deep.equal({
         code: 0,
@@ -48,7 +49,7 @@ describe('npx quorate', function () {
         error: '',
       })
       const [again, read, json, none] = await Promise.all([
-        ask('put', 'users/ada', 'x', '--if-version', '0'),
+        spawned('put', 'users/ada', 'x', '--if-version', '0', '--seeds', cluster.addresses.join()),
         ask('get', 'users/ada'),
         ask('get', 'users/ada', '--json'),
         ask('get', 'users/bob'),
@@ -59,10 +60,14 @@ describe('npx quorate', function () {
       expect(JSON.parse(json.out)).to.include({ key: 'users/ada', value: '{"n":1}', version: 1 })
       expect(none).to.deep.equal({ code: 1, out: '', error: '' })
       let status = none
-      await until(async () => {
-        status = await ask('status', '--json')
-        return status.code === 0
-      })
+      const untilStatus = (flags: string[], holds: () => boolean) => {
+        const check = async () => {
+          status = await ask('status', ...flags)
+          return holds()
+        }
+        return until(check, () => status, 90_000, 200)
+      }
+      await untilStatus(['--json'], () => status.code === 0)
       expect(JSON.parse(status.out).nodes.map(({ id }: { id: string }) => id)).to.deep.equal(['n1', 'n2', 'n3'])
 
       const words = [main, 'get', 'users/ada', '--seeds', cluster.addresses[0]!]
@@ -77,10 +82,7 @@ describe('npx quorate', function () {
       expect(events.map((line) => JSON.parse(line).type)).to.deep.equal(['put', 'delete'])
 
       await cluster.stop('n3')
-      await until(async () => {
-        status = await ask('status')
-        return /^group 0: led by n[12], 2 of 3 replicas, 0 shards$/m.test(status.out)
-      })
+      await untilStatus([], () => /^group 0: led by n[12], 2 of 3 replicas, 0 shards$/m.test(status.out))
       expect(status.code).to.equal(1)
       expect(status.out).to.match(/^node n3 at 127\.0\.0\.1:\d+: does not respond$/m)
 
@@ -136,7 +138,7 @@ describe('npx quorate', function () {
       const found = await quorate('inspect', location)
       expect(found.out).to.match(/^node a of cluster \S+\ngroup 0: last term \d+, last index \d+, voters a\n/)
       expect(await quorate('recover', location)).to.include({ code: 2, out: '' })
-      const done = await quorate('recover', location, '--yes', '--json')
+      const done = await spawned('recover', location, '--yes', '--json')
       expect(JSON.parse(done.out).newClusterId).not.to.equal(JSON.parse(done.out).clusterId)
       const again = await open()
       expect(`${Buffer.from((await again.kv.get('k'))!.value)}`).to.equal('v')
@@ -160,14 +162,15 @@ describe('npx quorate', function () {
           '--ttl-ms to be an integer of at least 0, got "1s"',
         ],
       ]
-      const ends = await Promise.all(wrong.map(([words]) => quorate(...words)))
+      const ends = await Promise.all(wrong.map(([words], at) => (at === 0 ? spawned : quorate)(...words)))
       for (const [at, { code, out, error }] of ends.entries()) {
         expect({ code, out }, error).to.deep.equal({ code: 2, out: '' })
         expect(error)
           .to.match(/^quorate[^\n]+\n$/)
           .and.include(wrong[at]![1])
       }
-      expect((await quorate('status', '--seeds', '127.0.0.1:1', '--timeout-ms', '1')).code).to.equal(1)
+      const [unused] = await freePorts(1)
+      expect((await spawned('status', '--seeds', `127.0.0.1:${unused}`, '--timeout-ms', '1')).code).to.equal(1)
     }))
 
   it('shows examples in the help of each command', async () => {
@@ -199,7 +202,7 @@ describe('npx quorate', function () {
         out: 'value\n',
         error: '',
       })
-      const half = await endOf(spawnChild(process.execPath, words, { env: { ...env, QUORATE_TLS_CA: '' } }))
+      const half = await inProcess(directory, words.slice(1), { ...env, QUORATE_TLS_CA: '' })
       expect(half.code).to.equal(2)
       expect(half.error).to.include('QUORATE_TLS_CA is not set')
     }))
@@ -222,7 +225,7 @@ describe('npx quorate', function () {
     }))
 
   it('prints its version, and the help of a command', async () => {
-    expect((await quorate('--version')).out).to.match(/^\d+\.\d+\.\d+\n$/)
+    expect((await spawned('--version')).out).to.match(/^\d+\.\d+\.\d+\n$/)
     expect((await quorate('help', 'get')).out).to.match(/^quorate get /)
   })
 })

@@ -1,13 +1,16 @@
 /** Tests that commands delete and replace only their own files. */
 import { existsSync } from 'node:fs'
-import { lstat, readdir, readFile, writeFile } from 'node:fs/promises'
+import { lstat, mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
 import { endOf } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
+import { inProcess } from './in-process.js'
 import { shell, start } from './support.js'
+
+const quorate = (cwd: string, line: string) => inProcess(cwd, line.split(' '))
 
 describe('what a command may delete', function () {
   this.timeout(120_000)
@@ -15,20 +18,22 @@ describe('what a command may delete', function () {
   it("never writes over a store's files, and keeps a link to a new file", () =>
     withTempDirectory(async (cwd) => {
       for (const name of ['data', 'other']) await (await openLocal({ location: join(cwd, name) })).close()
-      for (const script of [
-        'quorate backup data/owner --local data',
-        'ln -s data/local/CURRENT link; quorate export link --local data',
-        'mv data/local volume; ln -s ../volume data/local; quorate salvage other data/local/CURRENT',
-        'quorate run word-count in --engine spark --spark-log other/local/CURRENT',
-      ])
-        expect((await shell(cwd, script)).error, script).to.include('is reserved')
-      expect(await shell(cwd, 'ln -s data/monday latest; quorate backup latest --local data')).to.include({ code: 0 })
+      const expectRefusal = async (line: string) =>
+        expect((await quorate(cwd, line)).error, line).to.include('is reserved')
+      await expectRefusal('backup data/owner --local data')
+      await shell(cwd, 'ln -s data/local/CURRENT link')
+      await expectRefusal('export link --local data')
+      await shell(cwd, 'mv data/local volume; ln -s ../volume data/local; ln -s data/monday latest')
+      await expectRefusal('salvage other data/local/CURRENT')
+      await expectRefusal('run word-count in --engine spark --spark-log other/local/CURRENT')
+      expect(await quorate(cwd, 'backup latest --local data')).to.include({ code: 0 })
       expect((await lstat(join(cwd, 'latest'))).isSymbolicLink()).to.equal(true)
     }))
 
   it("never replaces an input with Spark's log", () =>
     withTempDirectory(async (cwd) => {
-      const { error } = await shell(cwd, 'echo a >in; quorate run word-count in --engine spark --spark-log ./in')
+      await writeFile(join(cwd, 'in'), 'a\n')
+      const { error } = await quorate(cwd, 'run word-count in --engine spark --spark-log ./in')
       expect(error).to.include('which the job reads')
       expect(await readFile(join(cwd, 'in'), 'utf8')).to.equal('a\n')
     }))
@@ -46,9 +51,11 @@ describe('what a command may delete', function () {
 
   it('refuses a --resume directory whose state would contain the output or foreign files', () =>
     withTempDirectory(async (cwd) => {
-      const command = 'echo a >in; quorate run word-count in --resume work --out'
-      for (const script of [`${command} work/_quorate-run/store/out`, `mkdir -p work/_quorate-run/db; ${command} out`])
-        expect((await shell(cwd, script)).error, script).to.include('is in it: name another directory')
+      const errorOf = async (out: string) => (await quorate(cwd, `run word-count in --resume work --out ${out}`)).error
+      await writeFile(join(cwd, 'in'), 'a\n')
+      expect(await errorOf('work/_quorate-run/store/out')).to.include('is in it: name another directory')
+      await mkdir(join(cwd, 'work/_quorate-run/db'), { recursive: true })
+      expect(await errorOf('out')).to.include('is in it: name another directory')
     }))
 
   it('keeps the working directory after --resume .', () =>

@@ -197,7 +197,7 @@ describe('quorate serve', () => {
         ({ status }) => status,
         () => 0,
       )
-    await until(async () => (await probe('live')) === 200, 'the node that is opening is live')
+    await until(async () => (await probe('live')) === 200, 'the node that is opening is live', 90_000, 100)
     expect(await probe('ready')).to.equal(503)
     expect(await joining.stop('SIGTERM')).to.include({ code: 0 })
     await writeFile(file, 'not a backup')

@@ -12,6 +12,7 @@ import { endOf } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
+import { inProcess } from './in-process.js'
 import { onTerminal, shell, start } from './support.js'
 
 const linesOf = (text: string) => text.split('\n').flatMap((line) => (line === '' ? [] : [JSON.parse(line)]))
@@ -31,6 +32,7 @@ describe('the commands for a cluster', () => {
   let seeds: string
   /** Runs a script with QUORATE_SEEDS set. */
   const withSeeds = (directory: string, script: string) => shell(directory, `export QUORATE_SEEDS=${seeds}; ${script}`)
+  const ask = (directory: string, line: string) => inProcess(directory, line.split(' '), { QUORATE_SEEDS: seeds })
   const test = (title: string, run: (directory: string) => Promise<void>) => it(title, () => withTempDirectory(run))
 
   before(async () => {
@@ -51,12 +53,12 @@ describe('the commands for a cluster', () => {
     )
     await until(async () => (await queue.counts()).failed === 1)
     await until(async () => (await queue.counts()).running === 1)
-    const name = `"$(printf 'mails\\033[2J')"`
-    const [listed, failed, json, exported] = await Promise.all(
-      ['queues', `failed ${name}`, `failed ${name} --json`, 'export - --prefix queues/'].map(
-        async (command) => (await withSeeds(directory, `quorate ${command}`)).out,
-      ),
-    )
+    const failures = 'failed mails\u001b[2J'
+    const endings = await Promise.all([
+      ...['queues', failures, `${failures} --json`].map((line) => ask(directory, line)),
+      withSeeds(directory, 'quorate export - --prefix queues/'),
+    ])
+    const [listed, failed, json, exported] = endings.map(({ out }) => out)
     expect(listed).to.match(/^mails\\u001b\[2J: 1 waiting \(the oldest for \d+ s\), 1 delayed, 1 running, 1 failed\n$/)
     expect(failed).to.match(/^first\t20\S+Z\t1\ta\\u0009b\n$/)
     expect(JSON.parse(json!)).to.include({ id: 'first', data: 'fails', error: 'a\tb' })
@@ -127,10 +129,10 @@ describe('the commands for a cluster', () => {
     const others = node.kv.view<{ email: string }>('others/').withUniqueIndex('email', ({ email }) => email)
     await Promise.all([users.put('ada', { email: 'a@x' }), others.put('eve', { email: 'e@x' })])
     await writeFile(join(directory, 'users.csv'), 'id,email\nbob,b@x\n')
-    const command = 'quorate import users.csv --key id --prefix users/'
+    const command = 'import users.csv --key id --prefix users/'
 
     const [refused, exported] = await Promise.all([
-      withSeeds(directory, command),
+      ask(directory, command),
       withSeeds(directory, 'quorate export - --prefix users/a'),
     ])
     expect(refused.code).to.equal(2)
@@ -139,7 +141,7 @@ describe('the commands for a cluster', () => {
     expect(linesOf(exported.out)).to.deep.equal([{ key: 'users/ada', value: '{"email":"a@x"}' }])
     expect(exported.error).to.match(/^quorate export: omitted the indexes of the view "users\/": [^\n]+\n$/)
 
-    expect((await withSeeds(directory, `${command} --reset-indexes`)).error).to.include('until buildIndexes()')
+    expect((await ask(directory, `${command} --reset-indexes`)).error).to.include('until buildIndexes()')
     expect(await codeOf(users.indexes.email.get('b@x'))).to.equal('INDEX_NOT_READY')
     expect(await others.indexes.email.get('e@x')).to.include({ key: 'eve' })
     await users.buildIndexes()
@@ -181,7 +183,7 @@ describe('the commands for a cluster', () => {
 
   test('an import fails if the cluster refuses its last write', async (directory) => {
     await writeFile(join(directory, 'large'), toLines([{ key: 'large', value: 'v'.repeat(1_500_000) }]))
-    const { code, out, error } = await withSeeds(directory, 'quorate import large --max-value-bytes 2000000')
+    const { code, out, error } = await ask(directory, 'import large --max-value-bytes 2000000')
     expect({ code, out }, error).to.deep.equal({ code: 1, out: '' })
     expect(error).to.include('the import is incomplete').and.include('exceeds the limit')
   })
@@ -219,10 +221,7 @@ describe('the commands for a cluster', () => {
     await using _other = await node.locks.acquire('other')
     const waiting = cluster.nodes.get('n2')!.locks.acquire('report\u001b', { label: 'second' })
     await until(async () => (await node.locks.inspect('report\u001b')).waiters.length === 1)
-    const [text, json] = await Promise.all([
-      withSeeds(directory, 'quorate locks rep'),
-      withSeeds(directory, 'quorate locks --json'),
-    ])
+    const [text, json] = await Promise.all([ask(directory, 'locks rep'), ask(directory, 'locks --json')])
     await held.release()
     await (await waiting).release()
     expect(text.out).to.match(/^report\\u001b\n {2}holder: first .+, token \d+, .+\n {2}waiter: second .+\n$/)
@@ -234,12 +233,12 @@ describe('the commands for a cluster', () => {
 
   test('drain empties a node, and no other is safe to stop until undrain gives it replicas again', async (directory) => {
     const drained = cluster.nodes.get('n3')!
-    expect(await withSeeds(directory, 'quorate drain n3')).to.include({ code: 0, error: '' })
+    expect(await ask(directory, 'drain n3')).to.include({ code: 0, error: '' })
     await until(() => drained.status().groups.length === 0)
-    const refused = await withSeeds(directory, 'quorate safe-to-stop n2')
+    const refused = await ask(directory, 'safe-to-stop n2')
     expect(refused).to.include({ code: 1, error: '' })
     expect(refused.out).to.match(/^it is not safe to stop node n2\n.*there are only 2 replicas\n$/)
-    expect(await withSeeds(directory, 'quorate undrain n3')).to.include({ code: 0, error: '' })
+    expect(await ask(directory, 'undrain n3')).to.include({ code: 0, error: '' })
     await until(() => drained.status().groups.length > 0)
     const allowed = await withSeeds(directory, 'quorate safe-to-stop n2 --wait')
     expect(allowed).to.include({ code: 0, out: 'it is safe to stop node n2\n' })
@@ -304,7 +303,7 @@ describe('quorate import', () => {
       await Promise.all(
         cases.map(async ([content, options, expected], at) => {
           await writeFile(join(directory, `${at}`), content)
-          const { code, error } = await shell(directory, `quorate import ${at} --local data ${options}`)
+          const { code, error } = await inProcess(directory, `import ${at} --local data ${options}`.trim().split(' '))
           expect(error).to.match(expected)
           expect(code).to.equal(2)
         }),
@@ -315,7 +314,7 @@ describe('quorate import', () => {
   it('skips a row of quoted empty cells with a warning', () =>
     withTempDirectory(async (directory) => {
       await writeFile(join(directory, 'rows'), '"id","name"\n"1","a"\n"",""\n')
-      const { out, error } = await shell(directory, 'quorate import rows --key id --local data')
+      const { out, error } = await inProcess(directory, 'import rows --key id --local data'.split(' '))
       expect(out).to.include('1 key imported')
       expect(error).to.match(/:3: .+ are skipped/)
     }))

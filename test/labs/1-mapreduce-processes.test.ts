@@ -1,5 +1,5 @@
 /** Lab 1's crash tests, with nodes as real processes over TCP that are killed, paused and replaced while a job runs. */
-import { mkdir, readdir, writeFile } from 'node:fs/promises'
+import { mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import type { AnyJob } from '../../src/mapreduce/api/job.js'
@@ -7,22 +7,29 @@ import { fromItems, type JobEvent, type JobHandle, toFolder } from '../../src/ma
 import { readParts } from '../mapreduce/support/cluster.js'
 import { ProcessCluster, type ProcessNode } from '../mapreduce/support/process-cluster.js'
 import { makeDocuments, runSequentially, toRecords } from '../mapreduce/support/sequential.js'
+import { isRunning } from '../support/child.js'
 import { until } from '../support/conditions.js'
 
 describe('lab 1: MapReduce on real processes', () => {
   let cluster: ProcessCluster
+  /** The directory of one test. */
+  let parent: string
   let directory: string
   let output: string
   const documents = makeDocuments(31, 8, 5000, { plain: true })
   const items = documents.map(({ key, text: value }) => ({ key, value }))
 
-  beforeEach(async () => {
+  before(async () => {
     cluster = await ProcessCluster.start(3)
-    directory = join(cluster.directory, 'steering')
-    output = join(cluster.directory, 'out')
+  })
+  after(() => cluster.close())
+  beforeEach(async () => {
+    for (const { id, child } of [...cluster.nodes.values()]) if (!isRunning(child)) await cluster.spawn(id)
+    parent = await mkdtemp(join(cluster.directory, 'test-'))
+    directory = join(parent, 'steering')
+    output = join(parent, 'out')
     await mkdir(directory)
   })
-  afterEach(() => cluster.close())
 
   const began = async (): Promise<string[]> => (await readdir(directory)).filter((name) => name.startsWith('started-'))
   const begun = (attempt: string): Promise<void> =>
@@ -63,10 +70,10 @@ describe('lab 1: MapReduce on real processes', () => {
   async function expectCorrectOutput(): Promise<void> {
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
     const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, {
-      folder: join(cluster.directory, 'baseline'),
+      folder: join(parent, 'baseline'),
     })
     expect((await readParts(output)).parts).to.deep.equal(expected)
-    expect((await readdir(cluster.directory)).filter((name) => name.includes('out'))).to.deep.equal(['out'])
+    expect((await readdir(parent)).filter((name) => name.includes('out'))).to.deep.equal(['out'])
   }
 
   async function filesOf({ directory: own }: ProcessNode): Promise<string[]> {
@@ -145,7 +152,7 @@ describe('lab 1: MapReduce on real processes', () => {
     await job.result()
     // The killed node removes its partial files next to the output when it restarts.
     await until(
-      async () => (await readdir(cluster.directory)).filter((name) => name.includes('out')).length === 1,
+      async () => (await readdir(parent)).filter((name) => name.includes('out')).length === 1,
       'nothing is left beside the output',
     )
     await expectCorrectOutput()

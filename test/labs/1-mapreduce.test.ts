@@ -11,15 +11,18 @@ import type { Timing } from '../fixtures/jobs/timing.js'
 import {
   type ClusterOptions,
   jobs,
-  RunnerCluster,
+  type RunnerCluster,
   readParts,
   sortedLines,
   watch,
 } from '../mapreduce/support/cluster.js'
+import { reusedClusters } from '../mapreduce/support/reused-clusters.js'
 import { type Document, makeDocuments, runSequentially, toRecords } from '../mapreduce/support/sequential.js'
 import { until } from '../support/conditions.js'
 
 const reducers = 10
+const twoNodes = { nodes: 2, workers: 1 }
+const threeNodes = { nodes: 3, workers: 1 }
 
 async function loadJob(name: string): Promise<AnyJob> {
   return ((await import((jobs[name] as URL).href)) as { default: AnyJob }).default
@@ -28,10 +31,10 @@ async function loadJob(name: string): Promise<AnyJob> {
 describe('lab 1: MapReduce', () => {
   let cluster: RunnerCluster
 
-  afterEach(() => cluster.close())
+  const clusters = reusedClusters()
 
   async function start(options: ClusterOptions): Promise<string> {
-    cluster = await RunnerCluster.start(options)
+    cluster = await clusters.open(options)
     const directory = join(cluster.directory, 'steering')
     await mkdir(directory)
     return directory
@@ -44,7 +47,7 @@ describe('lab 1: MapReduce', () => {
   }
 
   it('1 TestWc: three nodes produce the output of a sequential run', async () => {
-    await start({ nodes: 3, workers: 1 })
+    await start(threeNodes)
     const documents = makeDocuments(1, 8, 60_000)
     const output = join(cluster.directory, 'out')
     const paths = await writeDocuments(documents)
@@ -61,7 +64,7 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestIndexer: two nodes list the sorted documents of each word', async () => {
-    await start({ nodes: 2, workers: 1 })
+    await start(twoNodes)
     const documents = makeDocuments(2, 8, 40_000)
     const output = join(cluster.directory, 'out')
     const paths = await writeDocuments(documents)
@@ -74,7 +77,7 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestMapParallel: two workers run two maps at the same time', async () => {
-    const directory = await start({ nodes: 2, workers: 1 })
+    const directory = await start(twoNodes)
     const params: Timing = { folder: directory, phase: 'map', wanted: 2 }
     const job = cluster.first.runner.run({
       job: 'timing',
@@ -90,7 +93,7 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestReduceParallel: two workers run two reduces at the same time', async () => {
-    const directory = await start({ nodes: 2, workers: 1 })
+    const directory = await start(twoNodes)
     const params: Timing = { folder: directory, phase: 'reduce', wanted: 2 }
     const input = fromItems(['a b c d e f g h i j'])
     const { output } = await cluster.first.runner
@@ -101,7 +104,7 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestJobCount: each map runs exactly once if no node fails, even while nodes join', async () => {
-    const directory = await start({ nodes: 2, workers: 1 })
+    const directory = await start(twoNodes)
     const job = cluster.first.runner.run({
       job: 'markers',
       input: fromItems(['1', '2', '3', '4', '5', '6', '7', '8']),
@@ -112,6 +115,7 @@ describe('lab 1: MapReduce', () => {
     })
     const watched = watch(job)
     await until(async () => (await readdir(directory)).length > 0, 'a map has run')
+    clusters.doNotReuse()
     await cluster.add()
     await cluster.add()
     const { events, error } = await watched
@@ -146,38 +150,8 @@ describe('lab 1: MapReduce', () => {
       expect(finished.find(({ taskId }) => taskId === slow)?.attempt, slow).to.be.above(1)
   })
 
-  it('1 TestEarlyExit: nothing is visible before the slowest reduce is done, and nothing changes after', async () => {
-    const directory = await start({ nodes: 3, workers: 1 })
-    const output = join(cluster.directory, 'out')
-    const job = cluster.first.runner.run({
-      job: 'steered',
-      input: fromItems(['a b c d e f g h i j k l m n o p']),
-      output: toFolder(output),
-      params: { folder: directory, gates: ['reduce-0'] },
-      reducers: 4,
-    })
-    let ended = false
-    const watched = watch(job).finally(() => {
-      ended = true
-    })
-    // Events are not replayed, and the other reduce tasks may end before the slow one is seen to start.
-    const events = job[Symbol.asyncIterator]()
-    // Wait until the slow reduce task has started and all others are done.
-    await until(async () => (await readdir(directory)).includes('started-reduce-0-1'), 'the slow reduce has begun')
-    for await (const event of events)
-      if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
-    expect(ended).to.equal(false)
-    expect(await stat(output).catch(({ code }) => code)).to.equal('ENOENT')
-    await writeFile(join(directory, 'gate-reduce-0'), '')
-    expect((await watched).error).to.equal(undefined)
-    const atOnce = await readParts(output)
-    expect(sortedLines(atOnce.all)).to.have.length(16)
-    await Promise.all(cluster.nodes.map(({ runner }) => runner.close()))
-    expect(await readParts(output)).to.deep.equal(atOnce)
-  })
-
   it('1 TestCrashWorker: worker threads that exit, hang or throw, before maps and before reduces', async () => {
-    const directory = await start({ nodes: 3, workers: 1 })
+    const directory = await start(threeNodes)
     const documents = makeDocuments(3, 8, 2000, { plain: true })
     const output = join(cluster.directory, 'out')
     const faults = {
@@ -220,5 +194,36 @@ describe('lab 1: MapReduce', () => {
       ),
     )
     expect(await cluster.leftovers()).to.deep.equal([])
+  })
+
+  it('1 TestEarlyExit: nothing is visible before the slowest reduce is done, and nothing changes after', async () => {
+    const directory = await start(threeNodes)
+    const output = join(cluster.directory, 'out')
+    const job = cluster.first.runner.run({
+      job: 'steered',
+      input: fromItems(['a b c d e f g h i j k l m n o p']),
+      output: toFolder(output),
+      params: { folder: directory, gates: ['reduce-0'] },
+      reducers: 4,
+    })
+    let ended = false
+    const watched = watch(job).finally(() => {
+      ended = true
+    })
+    // Events are not replayed, and the other reduce tasks may end before the slow one is seen to start.
+    const events = job[Symbol.asyncIterator]()
+    // Wait until the slow reduce task has started and all others are done.
+    await until(async () => (await readdir(directory)).includes('started-reduce-0-1'), 'the slow reduce has begun')
+    for await (const event of events)
+      if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
+    expect(ended).to.equal(false)
+    expect(await stat(output).catch(({ code }) => code)).to.equal('ENOENT')
+    await writeFile(join(directory, 'gate-reduce-0'), '')
+    expect((await watched).error).to.equal(undefined)
+    const atOnce = await readParts(output)
+    expect(sortedLines(atOnce.all)).to.have.length(16)
+    clusters.doNotReuse()
+    await Promise.all(cluster.nodes.map(({ runner }) => runner.close()))
+    expect(await readParts(output)).to.deep.equal(atOnce)
   })
 })

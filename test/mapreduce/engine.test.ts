@@ -20,17 +20,16 @@ import {
   toKv,
 } from '../../src/mapreduce/index.js'
 import { sized } from '../support/thorough.js'
-import { jobs, RunnerCluster, readParts, watch } from './support/cluster.js'
+import { jobs, type RunnerCluster, readParts, watch } from './support/cluster.js'
+import { reusedClusters } from './support/reused-clusters.js'
 import { type Document, makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
 describe('the MapReduce engine', () => {
   let cluster: RunnerCluster
 
-  afterEach(async () => {
-    const left = await cluster.leftovers()
-    await cluster.close()
-    expect(left).to.deep.equal([])
-  })
+  const clusters = reusedClusters()
+  const threeNodes = { nodes: 3, workers: 1 }
+  const littleMemory = { ...threeNodes, options: () => ({ taskMemoryBytes: 3000, outputMemoryBytes: 2000 }) }
 
   const reference = async (name: string): Promise<AnyJob> =>
     ((await import((jobs[name] as URL).href)) as { default: AnyJob }).default
@@ -46,8 +45,7 @@ describe('the MapReduce engine', () => {
     for (const name of ['word-count', 'concatenate', 'inverted-index', 'byte-keys']) {
       for (const memory of ['ample memory', 'very little memory']) {
         it(`§4.7: ${name}, with ${memory}, from files, in threads and inline`, async () => {
-          const bounds = memory === 'ample memory' ? {} : { taskMemoryBytes: 3000, outputMemoryBytes: 2000 }
-          cluster = await RunnerCluster.start({ nodes: 3, workers: 1, options: () => bounds })
+          cluster = await clusters.open(memory === 'ample memory' ? threeNodes : littleMemory)
           const documents = await writeAll(makeDocuments(21, 6, 9000))
           const job = await reference(name)
           const cut = job.input === 'files' ? 'whole' : 'lines'
@@ -68,8 +66,8 @@ describe('the MapReduce engine', () => {
     }
 
     it('§4.4: from a store and from a list', async () => {
-      cluster = await RunnerCluster.start({ nodes: 3, workers: 1 })
-      const documents = makeDocuments(22, 200, 300)
+      cluster = await clusters.open(threeNodes)
+      const documents = makeDocuments(22, sized(50, 200), 300)
       for (const { key, text } of documents) await cluster.first.kv.put(`doc/${key}`, text)
       await cluster.first.kv.put('doc', 'not this')
       await cluster.first.kv.put('dod', 'nor this')
@@ -96,7 +94,7 @@ describe('the MapReduce engine', () => {
 
     it('with compressed map outputs, which are smaller', async () => {
       const options = () => ({ taskMemoryBytes: 20_000, outputMemoryBytes: 10_000 })
-      cluster = await RunnerCluster.start({ nodes: 3, workers: 1, options })
+      cluster = await clusters.open({ nodes: 3, workers: 1, options })
       const documents = await writeAll(makeDocuments(23, 6, 9000))
       const expected = await runSequentially(await reference('concatenate'), toRecords(documents, 'lines'), 2)
       const run = async (compress: boolean, engine: 'threads' | 'inline'): Promise<number> => {
@@ -114,7 +112,7 @@ describe('the MapReduce engine', () => {
     })
 
     it('from empty input', async () => {
-      cluster = await RunnerCluster.start({ nodes: 1 })
+      cluster = await clusters.open(threeNodes)
       for (const input of [fromItems([]), fromKv({ prefix: 'none/' })]) {
         for (const engine of ['threads', 'inline'] as const) {
           const { output, stats } = await cluster.first.runner
@@ -132,7 +130,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('shuffles and groups more than a task may hold in memory, in order', async () => {
-    cluster = await RunnerCluster.start({
+    cluster = await clusters.open({
       nodes: 3,
       workers: 1,
       options: () => ({ taskMemoryBytes: 300_000, outputMemoryBytes: 500_000 }),
@@ -152,7 +150,7 @@ describe('the MapReduce engine', () => {
   it('works through ten times the input that fits into the heap of a task', async () => {
     const heapBytes = 24 * 1024 * 1024
     const options = () => ({ taskHeapBytes: heapBytes, taskMemoryBytes: 2_000_000, outputMemoryBytes: 1_000_000 })
-    cluster = await RunnerCluster.start({ nodes: 1, workers: 1, options })
+    cluster = await clusters.open({ nodes: 1, workers: 1, options })
     const params = { copies: 1575, bytes: 10_000 }
     const input = fromItems(Array.from({ length: 16 }, (_, number) => String(number)))
     const { output, stats } = await cluster.first.runner
@@ -165,7 +163,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('carries records, values and outputs larger than a request', async () => {
-    cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
+    cluster = await clusters.open(threeNodes)
     const input = fromItems(['1', '2', `3${' '.repeat(5_000_000)}`])
     const { output } = await cluster.first.runner
       .run({ job: 'wide', input, output: toArray(), params: { copies: 1, bytes: 4_000_000 }, splitBytes: 1 })
@@ -181,7 +179,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('reports progress in order, and emits each event once', async () => {
-    cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
+    cluster = await clusters.open(threeNodes)
     const job = cluster.first.runner.run({
       job: 'word-count',
       input: fromItems(['a', 'b', 'c']),
@@ -206,7 +204,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('shares the nodes among concurrent jobs', async () => {
-    cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
+    cluster = await clusters.open(threeNodes)
     const results = await Promise.all(
       Array.from({ length: 6 }, (_, number) =>
         (cluster.nodes[number % 2] as (typeof cluster.nodes)[0]).runner
@@ -225,7 +223,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('takes parameters as plain data', async () => {
-    cluster = await RunnerCluster.start({ nodes: 1 })
+    cluster = await clusters.open(threeNodes)
     const input = fromItems([
       { key: 'a/b/c', value: 'word' },
       { key: 'a/b/d', value: 'word' },
@@ -237,8 +235,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('hazard E1.27: refuses invalid options before it sends anything', async () => {
-    cluster = await RunnerCluster.start({ nodes: 0 })
-    await cluster.add()
+    cluster = await clusters.open(threeNodes)
     const good: JobOptions = { job: 'word-count', input: fromItems(['a']), output: toArray() }
     const cycle: unknown[] = []
     cycle.push(cycle)
@@ -273,7 +270,8 @@ describe('the MapReduce engine', () => {
   })
 
   it('leaves no directory when it closes', async () => {
-    cluster = await RunnerCluster.start({ nodes: 1 })
+    cluster = await clusters.open(threeNodes)
+    clusters.doNotReuse()
     await cluster.first.runner.run({ job: 'word-count', input: fromItems(['a']), output: toArray() }).result()
     await cluster.first.runner.close()
     await cluster.first.runner.close()
@@ -281,7 +279,7 @@ describe('the MapReduce engine', () => {
   })
 
   it('removes the files of an earlier process at startup, and nothing else', async () => {
-    cluster = await RunnerCluster.start({ nodes: 1 })
+    cluster = await clusters.open({ nodes: 1 })
     const directory = join(cluster.directory, 'temporary-1')
     await mkdir(join(directory, 'quorate-jobs', 'node-node-1', 'tasks'), { recursive: true })
     await writeFile(join(directory, 'quorate-jobs', 'node-node-1', 'tasks', 'left'), '')

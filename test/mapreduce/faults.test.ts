@@ -24,11 +24,12 @@ import {
   type ClusterOptions,
   fastTiming,
   jobs,
-  RunnerCluster,
+  type RunnerCluster,
   readParts,
   type TestNode,
   watch,
 } from './support/cluster.js'
+import { reusedClusters } from './support/reused-clusters.js'
 import { makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
 const items = ['a b c', 'b c d', 'c d e', 'd e f']
@@ -42,19 +43,24 @@ const counts = [
 ]
 const steered = { job: 'steered', splitBytes: 1, reducers: 2, backoff: { initialMs: 1 } }
 
+const threeWorkers: ClusterOptions = { nodes: 3, workers: 1 }
+/** The coordinator runs no tasks, so that any node that does may die. */
+const twoWorkers: ClusterOptions = { nodes: 3, options: (number) => ({ workers: Math.min(number, 1) }) }
+/** These two keep no output in memory. */
+const threeOnDisk: ClusterOptions = { ...threeWorkers, options: () => ({ outputMemoryBytes: 0 }) }
+const twoOnDisk: ClusterOptions = {
+  nodes: 3,
+  options: (number) => ({ workers: Math.min(number, 1), outputMemoryBytes: 0 }),
+}
+
 describe('jobs under faults', () => {
   let cluster: RunnerCluster
   let directory: string
 
-  afterEach(async () => {
-    cluster.network.heal()
-    const left = await cluster.leftovers()
-    await cluster.close()
-    expect(left).to.deep.equal([])
-  })
+  const clusters = reusedClusters()
 
-  async function start(options: ClusterOptions = {}): Promise<void> {
-    cluster = await RunnerCluster.start({ nodes: 3, workers: 1, ...options })
+  async function start(options: ClusterOptions): Promise<void> {
+    cluster = await clusters.open(options)
     directory = join(cluster.directory, 'steering')
     await mkdir(directory)
   }
@@ -92,7 +98,6 @@ describe('jobs under faults', () => {
     return cluster.nodes.find(({ id }) => id === find()) as TestNode
   }
   const runOn = (gates: readonly string[], changes: object = {}): JobHandle<ReturnType<typeof toArray>> =>
-    // The coordinator runs no tasks, so that any node that does may die.
     node(0).runner.run({
       ...steered,
       input: fromItems(items),
@@ -100,11 +105,10 @@ describe('jobs under faults', () => {
       params: { folder: directory, gates },
       ...changes,
     })
-  const withoutWorkers = { options: (number: number) => (number === 0 ? { workers: 0 } : {}) }
 
   for (const task of ['map-1', 'reduce-1']) {
     it(`§3.3, hazard w1: a node dies in ${task}, and its tasks rerun elsewhere with the same output`, async () => {
-      await start({ nodes: 4, ...withoutWorkers })
+      await start(twoWorkers)
       const job = runOn([task])
       const events = record(job)
       await begun(`${task}-1`)
@@ -134,7 +138,7 @@ describe('jobs under faults', () => {
 
   for (const task of ['map-1', 'reduce-1']) {
     it(`M7, hazards w1 w2 w3: a zombie worker finishes and reports ${task} after it was reassigned`, async () => {
-      await start({ nodes: 3, ...withoutWorkers })
+      await start(twoWorkers)
       const job = runOn([task])
       const events = record(job)
       await begun(`${task}-1`)
@@ -163,7 +167,7 @@ describe('jobs under faults', () => {
   }
 
   it('M7, hazard w3: reports of old attempts, other nodes or other sessions are stale, and duplicates are accepted', async () => {
-    await start({ nodes: 3, ...withoutWorkers })
+    await start(twoWorkers)
     const job = runOn(['map-1', 'map-3'])
     const events = record(job)
     await begun('map-1-1')
@@ -223,7 +227,7 @@ describe('jobs under faults', () => {
   })
 
   it('a node that restarts at another address during the job is used again', async () => {
-    await start({ nodes: 2, ...withoutWorkers })
+    await start({ ...twoWorkers, nodes: 2 })
     const job = runOn(['map-0'])
     const events = record(job)
     await begun('map-0-1')
@@ -240,8 +244,7 @@ describe('jobs under faults', () => {
 
   for (const damage of ['removed', 'changed', 'truncated'] as const) {
     it(`hazard w5: maps run again if their finished outputs were ${damage} on disk`, async () => {
-      // Nothing is kept in memory.
-      await start({ nodes: 3, options: (number) => ({ ...withoutWorkers.options(number), outputMemoryBytes: 0 }) })
+      await start(twoOnDisk)
       const job = runOn(['map-3'])
       const events = record(job)
       await until(() => events.filter(({ type }) => type === 'task-finished').length === 3, 'all other maps are done')
@@ -275,7 +278,7 @@ describe('jobs under faults', () => {
   }
 
   it('M1-M3 hold on a network that loses, delays, duplicates and reorders messages', async () => {
-    await start({ nodes: 3, workers: 1 })
+    await start(threeWorkers)
     const documents = makeDocuments(11, 12, 3000)
     const reference = (await import((jobs['concatenate'] as URL).href)).default
     const expected = await runSequentially(reference, toRecords(documents, 'lines'), 3)
@@ -302,7 +305,7 @@ describe('jobs under faults', () => {
   })
 
   it('when the coordinator dies, the nodes drop its job and its writes to the store are removed', async () => {
-    await start({ nodes: 3, ...withoutWorkers })
+    await start(twoWorkers)
     const job = node(0).runner.run({
       ...steered,
       input: fromItems(items),
@@ -316,6 +319,7 @@ describe('jobs under faults', () => {
       return all
     }
     await until(async () => (await keys()).length > 1, 'data is written')
+    clusters.doNotReuse()
     await cluster.isolate(node(0))
     node(0).kv.cut = 'both'
     await until(async () => (await keys()).join() === 'out/manifest', 'the store is clean')
@@ -334,7 +338,7 @@ describe('jobs under faults', () => {
 
   it('M5: a job fails with a clear error if no node is available', async () => {
     const timing = { ...fastTiming, noWorkersTimeoutMs: 5000 }
-    await start({ nodes: 1, options: (number) => (number === 0 ? { workers: 0, timing } : {}) })
+    await start({ nodes: 1, workers: 1, options: (number) => (number === 0 ? { workers: 0, timing } : {}) })
     const job = runOn([])
     const error = await thrown(job.result())
     expect(error).to.be.instanceOf(InvalidArgumentError).with.property('code', 'UNKNOWN_JOB')
@@ -347,7 +351,10 @@ describe('jobs under faults', () => {
 
   it('hazard E1.31: nodes that lack the job are skipped, and a typed error results if all lack it', async () => {
     const { 'word-count': wordCount } = jobs
-    await start({ nodes: 3, options: (number) => (number === 1 ? {} : { jobs: { 'word-count': wordCount as URL } }) })
+    await start({
+      ...threeWorkers,
+      options: (number) => (number === 1 ? {} : { jobs: { 'word-count': wordCount as URL } }),
+    })
     const job = runOn([])
     const events = record(job)
     await job.result()
@@ -374,7 +381,7 @@ describe('jobs under faults', () => {
 
   for (const name of ['not-a-job', 'broken']) {
     it(`hazard w6: a module that is ${name} causes a typed error with its cause`, async () => {
-      await start({ nodes: 2 })
+      await start(threeWorkers)
       const error = await thrown(
         node(0)
           .runner.run({ job: name, input: fromItems(['a']), output: toArray() })
@@ -386,7 +393,7 @@ describe('jobs under faults', () => {
   }
 
   it('hazard w6: code that always throws is reported with the first cause, its location and every attempt', async () => {
-    await start({ nodes: 3 })
+    await start(threeWorkers)
     const gates = ['map-0', 'map-1', 'map-2-1']
     const watched = watch(runOn([], { params: { folder: directory, gates, faults: { 'map-2': 'throw' } } }))
     // Each task runs on a different node, so that the coordinator knows all nodes.
@@ -411,9 +418,9 @@ describe('jobs under faults', () => {
   })
 
   it('hazard w6: code that always hangs is stopped, and the nodes keep working', async () => {
-    await start({ nodes: 2 })
+    await start(threeWorkers)
     const job = runOn([], {
-      params: { folder: directory, faults: { 'map-0': 'hang' } },
+      params: { folder: directory, faults: { 'map-0': 'spin' } },
       taskTimeoutMs: 300,
       maxAttempts: 2,
     })
@@ -437,7 +444,7 @@ describe('jobs under faults', () => {
     ['memory', 'WORKER_CRASHED', /memory|heap/i],
   ]
   it('hazard w6: code that breaks a rule gets an error that names the rule', async () => {
-    await start({ nodes: 1, options: () => ({ taskHeapBytes: 32 * 1024 * 1024 }) })
+    await start({ nodes: 1, workers: 1, options: () => ({ taskHeapBytes: 32 * 1024 * 1024 }) })
     for (const [how, code, message] of rules) {
       const job = node(0).runner.run({
         job: 'faulty',
@@ -454,10 +461,48 @@ describe('jobs under faults', () => {
     }
   })
 
+  it('hazard w7: input is read from a store that loses and delays messages', async () => {
+    await start(threeWorkers)
+    for (const [number, text] of items.entries()) await node(0).kv.put(`doc/${number}`, text)
+    for (const { kv } of cluster.nodes)
+      kv.faults = { ...kv.faults, maximumDelayMs: 5, requestLost: 0.1, replyLost: 0.1 }
+    const { output } = await runOn([], { input: fromKv({ prefix: 'doc/' }) }).result()
+    expect([...output.pairs].sort()).to.deep.equal(counts)
+  })
+
+  it('another node finds a job whose record has not been written yet', async () => {
+    await start({ nodes: 2, workers: 1, options: (number) => (number === 1 ? { workers: 0 } : {}) })
+    const { kv } = node(0)
+    const write = kv.txn.bind(kv)
+    const { counters } = node(1).messenger
+    kv.txn = async (transaction) => {
+      await until(() => counters.requestsSent > 0, 'the other node asks')
+      return write(transaction)
+    }
+    const started = runOn(['map-0'])
+    const followed = node(1).runner.job(started.jobId)
+    await until(() => counters.requestsSent > 0, 'the other node asks')
+    await open('map-0')
+    expect((await followed.result()).stats.outputPairs).to.equal(counts.length)
+    // Another node can learn the result before the coordinator has removed its files.
+    await started.result()
+  })
+
+  it('a slow sampling task runs speculatively on a second node, although other maps wait for it', async () => {
+    await start(threeWorkers)
+    const params = { folder: directory, gates: ['map-0-1'] }
+    const job = { ...steered, job: 'steered-sorted', input: fromItems(items), output: toArray(), params }
+    const { output } = await node(0)
+      .runner.run({ ...job, backupAfterMs: 1 })
+      .result()
+    expect(output.pairs).to.deep.equal(counts)
+    expect(await readdir(directory)).to.include('started-map-0-2')
+  })
+
   describe('cancellation', () => {
     for (const phase of ['map-1', 'reduce-1']) {
       it(`in ${phase} stops all work and cleans up on every node`, async () => {
-        await start({ nodes: 3, options: () => ({ outputMemoryBytes: 0 }) })
+        await start(threeOnDisk)
         const out = join(cluster.directory, 'out')
         const job = node(0).runner.run({
           ...steered,
@@ -479,8 +524,16 @@ describe('jobs under faults', () => {
       })
     }
 
+    it('does nothing once the output is committed', async () => {
+      await start(threeWorkers)
+      const job = runOn([])
+      const { output } = await job.result()
+      await job.cancel()
+      expect((await job.result()).output).to.equal(output)
+    })
+
     it('works by a signal before or during the job, by disposal, by a timeout and by close', async () => {
-      await start({ nodes: 2 })
+      await start(threeWorkers)
       const early = AbortSignal.abort('early')
       expect(await thrown(runOn([], { signal: early }).result()))
         .to.be.instanceOf(JobCancelledError)
@@ -503,6 +556,7 @@ describe('jobs under faults', () => {
 
       const closed = runOn(['map-0'])
       const error = thrown(closed.result())
+      clusters.doNotReuse()
       await node(0).runner.close()
       expect(await error)
         .to.be.instanceOf(JobCancelledError)
@@ -510,51 +564,5 @@ describe('jobs under faults', () => {
         .that.is.instanceOf(ClosedError)
       expect(() => runOn([])).to.throw(ClosedError)
     })
-
-    it('does nothing once the output is committed', async () => {
-      await start({ nodes: 1 })
-      const job = runOn([])
-      const { output } = await job.result()
-      await job.cancel()
-      expect((await job.result()).output).to.equal(output)
-    })
-  })
-
-  it('hazard w7: input is read from a store that loses and delays messages', async () => {
-    await start({ nodes: 2 })
-    for (const [number, text] of items.entries()) await node(0).kv.put(`doc/${number}`, text)
-    for (const { kv } of cluster.nodes)
-      kv.faults = { ...kv.faults, maximumDelayMs: 5, requestLost: 0.1, replyLost: 0.1 }
-    const { output } = await runOn([], { input: fromKv({ prefix: 'doc/' }) }).result()
-    expect([...output.pairs].sort()).to.deep.equal(counts)
-  })
-
-  it('another node finds a job whose record has not been written yet', async () => {
-    await start({ nodes: 2, options: (number) => (number === 1 ? { workers: 0 } : {}) })
-    const { kv } = node(0)
-    const write = kv.txn.bind(kv)
-    const { counters } = node(1).messenger
-    kv.txn = async (transaction) => {
-      await until(() => counters.requestsSent > 0, 'the other node asks')
-      return write(transaction)
-    }
-    const started = runOn(['map-0'])
-    const followed = node(1).runner.job(started.jobId)
-    await until(() => counters.requestsSent > 0, 'the other node asks')
-    await open('map-0')
-    expect((await followed.result()).stats.outputPairs).to.equal(counts.length)
-    // Another node can learn the result before the coordinator has removed its files.
-    await started.result()
-  })
-
-  it('a slow sampling task runs speculatively on a second node, although other maps wait for it', async () => {
-    await start()
-    const params = { folder: directory, gates: ['map-0-1'] }
-    const job = { ...steered, job: 'steered-sorted', input: fromItems(items), output: toArray(), params }
-    const { output } = await node(0)
-      .runner.run({ ...job, backupAfterMs: 1 })
-      .result()
-    expect(output.pairs).to.deep.equal(counts)
-    expect(await readdir(directory)).to.include('started-map-0-2')
   })
 })

@@ -7,7 +7,7 @@ import { onTerminal } from '../command/support.js'
 import { endOf } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { thoroughIt } from '../support/thorough.js'
-import { isRunning, jobModule, lines, recipe, sparkEnvironment, withProject } from './support.js'
+import { isRunning, jobModule, lines, type Project, recipe, sparkEnvironment, withProject } from './support.js'
 
 const count = 'reduce: (_key, values) => [...values].length'
 
@@ -49,7 +49,7 @@ describe('a job on Spark', () => {
     })
   })
 
-  it('is retried by Spark and counted once, reads files that Spark ships, and shows its progress on a terminal', () => {
+  it('is retried and counted once, reads files that Spark ships, shows its progress, and needs no installed package', () => {
     const job = jobModule(
       `map({ text }, { emit, counter, attempt }) {
         counter(readFileSync('name.txt', 'utf8')).add(1)
@@ -58,7 +58,8 @@ describe('a job on Spark', () => {
       }, ${count}`,
       "import { readFileSync } from 'node:fs'",
     )
-    return withProject({ 'own.mjs': job, 'in.txt': lines(300, String), 'name.txt': 'lines' }, async (project) => {
+    const files = { 'own.mjs': job, 'in.txt': lines(300, String), 'name.txt': 'lines' }
+    const run = async (project: Project) => {
       const settings = `SPARK_LOCAL_IP=127.0.0.1 JAVA_TOOL_OPTIONS='${sparkEnvironment.JAVA_TOOL_OPTIONS}'`
       const flags = project.flags('local[2,2]').map((word) => `'${word}'`)
       const command = `quorate run own.mjs in.txt --out out --json --reducers 1 --split-bytes 100 --spark-log kept.log`
@@ -70,7 +71,8 @@ describe('a job on Spark', () => {
       expect(same.counters).to.deep.equal({ lines: 300 })
       expect(stats).to.include({ attempts: 5, retried: 1 })
       expect(await readFile(project.path('kept.log'), 'utf8')).to.include('Submitted application: chosen')
-    })
+    }
+    return withProject(files, run, { isInstalled: false })
   })
 
   for (const [signal, code] of [
@@ -82,7 +84,7 @@ describe('a job on Spark', () => {
         `map(_record, { params }) {
           const jvm = readFileSync('/proc/' + process.ppid + '/stat', 'latin1').split(') ')[1].split(' ')[1]
           writeFileSync(params, [process.pid, process.ppid, jvm] + '.')
-          for (;;);
+          Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)
         }, ${count}`,
         "import { readFileSync, writeFileSync } from 'node:fs'",
       )
@@ -91,7 +93,7 @@ describe('a job on Spark', () => {
         const words = ['own.mjs', 'in.txt', '--params', JSON.stringify(marker), ...project.flags()]
         const child = project.start([...words, '--out', signal === 'SIGINT' ? 'viewfs://test/remote/out' : 'out'])
         const ending = endOf(child)
-        await until(() => existsSync(marker) && readFileSync(marker, 'utf8').endsWith('.'), 'the map')
+        await until(() => existsSync(marker) && readFileSync(marker, 'utf8').endsWith('.'), 'the map', 90_000, 100)
         const pids = readFileSync(marker, 'utf8').split(',').map(Number)
         expect((await project.leftovers()).filter((name) => name.includes('.tmp'))).to.have.length(2)
         child.kill(signal)

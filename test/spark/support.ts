@@ -4,7 +4,7 @@
  */
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
+import { mkdir, readdir, readFile, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
@@ -97,9 +97,11 @@ export class Project {
   }
 }
 
+/** Unless `isInstalled` is false, the project has this package. Each process would otherwise transpile the job. */
 export function withProject<Result>(
   files: Record<string, string | Uint8Array>,
   run: (project: Project) => Promise<Result>,
+  { isInstalled = true } = {},
 ): Promise<Result> {
   return withTempDirectory(async (parent) => {
     const project = new Project(parent)
@@ -107,6 +109,10 @@ export function withProject<Result>(
     for (const [name, content] of Object.entries(files)) {
       await mkdir(dirname(project.path(name)), { recursive: true })
       await writeFile(project.path(name), content)
+    }
+    if (isInstalled) {
+      await mkdir(join(parent, 'node_modules'))
+      await symlink(root, join(parent, 'node_modules/quorate'))
     }
     return run(project)
   })

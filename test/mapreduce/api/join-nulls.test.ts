@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromFiles, fromKv, type JobInput, toArray } from '../../../src/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { sized } from '../../support/thorough.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 
 const kinds = ['inner', 'left', 'full']
@@ -36,7 +37,7 @@ describe('a join with missing keys', () => {
   const duckdb = (sql: string) =>
     execFileSync('duckdb', ['-csv', '-noheader', '-c', sql], { cwd: own.directory, encoding: 'utf8' })
 
-  for (const seed of [1, 2, 3])
+  for (const seed of sized([1], [1, 2, 3]))
     it(`equals that of DuckDB, for the tables of seed ${seed}`, async () => {
       const random = new SeededRandom(seed)
       const keys = [null, undefined, '', ...'abcdefghij']

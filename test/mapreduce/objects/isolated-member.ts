@@ -1,6 +1,6 @@
 /** A member that starts a word count for each message, and responds with the job's id. */
-import { fromFiles, openNode, toFolder } from '../../../src/index.js'
-import { tcp } from '../../../src/transport/tcp.js'
+import { fromFiles, openNode, toFolder } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 
 const { listen, ...options } = JSON.parse(process.argv[2]!)
 process.on('disconnect', () => process.exit())

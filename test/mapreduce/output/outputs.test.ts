@@ -21,7 +21,8 @@ import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
 import { manifestKey, readManifest, writeManifestIf } from '../../../src/mapreduce/output/manifest.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { until } from '../../support/conditions.js'
-import { RunnerCluster, readParts, watch } from '../support/cluster.js'
+import { type RunnerCluster, readParts, watch } from '../support/cluster.js'
+import { reusedClusters } from '../support/reused-clusters.js'
 
 /** With two reducers, `a` is in part 0 and the others are in part 1. */
 const texts = ['a two three', 'two three', 'three']
@@ -35,14 +36,12 @@ describe('job output', () => {
   let cluster: RunnerCluster
   let directory: string
 
+  const clusters = reusedClusters()
+  const twoNodes = { nodes: 2, workers: 1 }
+
   beforeEach(async () => {
-    cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
+    cluster = await clusters.open(twoNodes)
     directory = join(cluster.directory, 'steering')
-  })
-  afterEach(async () => {
-    const left = await cluster.leftovers()
-    await cluster.close()
-    expect(left).to.deep.equal([])
   })
 
   const steered = { job: 'steered', splitBytes: 1, reducers: 2, backoff: { initialMs: 1 } }
@@ -358,6 +357,7 @@ describe('job output', () => {
     it('hazard w7: waits for a store that is unavailable at the commit', async () => {
       const { kv } = cluster.first
       const { put } = kv
+      clusters.doNotReuse()
       let isPartitioned = false
       // The store stops responding at exactly the write that commits, and recovers later.
       kv.put = async function (this: ModelKV, key, value, options) {

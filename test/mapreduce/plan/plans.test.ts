@@ -20,6 +20,7 @@ import { scanRange } from '../../../src/mapreduce/worker/fetch.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { seedRange } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 import { makeDocuments, toRecords } from '../support/sequential.js'
 
 const { signal } = new AbortController()
@@ -286,7 +287,7 @@ describe('splits of keys', () => {
   ]
   for (const [what, make] of shapes) {
     it(`cover every key with the prefix once, in order, and no other: ${what}`, async () => {
-      for (const seed of seedRange(5)) {
+      for (const seed of seedRange(sized(1, 5))) {
         const keys = [...new Set(make(new SeededRandom(seed, what)))]
         const kv = await makeKv([...keys, 'doc', 'dob/z', 'doc0', 'dod', 'a', '\xff\xff'])
         for (const splitBytes of [1, 500, 1_000_000]) {

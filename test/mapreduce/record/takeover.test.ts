@@ -13,10 +13,13 @@ import { readSuccess } from '../../../src/mapreduce/output/output-directory.js'
 import { ownerMessage } from '../../../src/mapreduce/protocol/record-messages.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { readParts, startedTasks } from '../support/cluster.js'
-import { JobCluster, type SentJob } from '../support/member-process.js'
+import { JobCluster } from '../support/member-process.js'
+import type { SentJob } from '../support/sent-job.js'
 import { makeDocuments, runSequentially, toRecords } from '../support/sequential.js'
 
 const reducers = 4
+/** Up to four tasks wait at their gates, and the two nodes that run tasks need room for others. */
+const workers = 3
 const documents = makeDocuments(71, 9, 3000, { plain: true })
 const maps = documents.map((_, at) => `map-${at}`)
 const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}`)
@@ -24,7 +27,7 @@ const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}`)
 /** Starts three nodes with the documents in files and in the store, and computes the parts of their word count. */
 async function startTakeoverCluster(): Promise<{ cluster: JobCluster; expected: string[] }> {
   // n1 runs no tasks itself, so its death interrupts none.
-  const cluster = await JobCluster.start({ workers: ({ id }) => (id === 'n1' ? 0 : 4) })
+  const cluster = await JobCluster.start({ workers: ({ id }) => (id === 'n1' ? 0 : workers) })
   const input = join(cluster.directory, 'input')
   await mkdir(input)
   for (const { key, text } of documents) {
@@ -145,7 +148,7 @@ describe('coordinator failover', () => {
     const gates = [...maps, 'reduce-3']
     const { sent, started: began, open } = await steered(cluster, 'working', gates, {})
     const jobId = await cluster.run('n2', sent)
-    await until(async () => (await began()).length === 8, 'all threads of both nodes have a map')
+    await until(async () => (await began()).length === 2 * workers, 'all threads of both nodes have a map')
     await open(maps)
     await until(async () => (await began()).includes('reduce-3'))
     await untilPlanned(cluster, jobId)

@@ -3,19 +3,18 @@ import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
 import { fromKv, outputHistory, toKv, undoOutput } from '../../../src/index.js'
+import { main } from '../../command/support.js'
 import { ledgerView } from '../../fixtures/jobs/ledger.js'
 import { collect, failureOf, storedEntries } from '../../integration/views/support.js'
 import { until } from '../../support/conditions.js'
 import { JobCluster } from '../support/member-process.js'
 
-const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
-
 describe('a job over views in a cluster', function () {
   this.timeout(180_000)
+  // A view is written in steps of 500 keys, three at a time. One step must have ended before the last begins.
   const keys = Array.from({ length: 2500 }, (_, at) => `${at}`)
   let cluster: JobCluster
   const accounts = () => cluster.client.kv.view<number>('accounts/')

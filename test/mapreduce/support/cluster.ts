@@ -1,47 +1,21 @@
 /** A cluster of JobRunners in the test's process, with a real transport, real task processes and a model store. */
+import { statSync } from 'node:fs'
 import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import type { JobEvent, JobHandle, JobRunnerOptions, JobTiming } from '../../../src/mapreduce/index.js'
 import { JobRunner } from '../../../src/mapreduce/index.js'
-import { ModelKV } from '../../../src/testing/model-kv.js'
+import { ModelKV, reliableFaults } from '../../../src/testing/model-kv.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { jobs } from './jobs.js'
 
 export const clusterId = Buffer.from('mapredte')
 
-/** The jobs in test/fixtures/jobs and examples/jobs, by name. */
-export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
-  ...['word-count', 'inverted-index'].map((name) => [
-    name,
-    new URL(`../../../examples/jobs/${name}.js`, import.meta.url),
-  ]),
-  ...[
-    'concatenate',
-    'by-count',
-    'relay',
-    'entries',
-    'invoices',
-    'ledger',
-    'byte-keys',
-    'steered',
-    'steered-sorted',
-    'steered-places',
-    'slow-to-load',
-    'visits',
-    'timing',
-    'markers',
-    'wide',
-    'faulty',
-    'crashing',
-    'exits-on-load',
-    'not-a-job',
-    'broken',
-  ].map((name) => [name, new URL(`../../fixtures/jobs/${name}.js`, import.meta.url)]),
-])
+export { jobs }
 
 /** Timeouts that are short because everything runs on one machine, but long enough for a busy one. */
 export const fastTiming: Partial<JobTiming> = {
@@ -76,11 +50,13 @@ export class RunnerCluster {
   readonly store = new ModelStore()
   readonly nodes: TestNode[] = []
   /** A directory for the test's inputs and outputs. */
-  readonly directory: string
+  directory: string
+  readonly #root: string
   readonly #options: ClusterOptions
 
   private constructor(directory: string, options: ClusterOptions) {
     this.directory = directory
+    this.#root = directory
     this.#options = options
   }
 
@@ -106,7 +82,7 @@ export class RunnerCluster {
     })
     await messenger.open()
     const kv = new ModelKV({ runtime: systemRuntime, store: this.store, requestTimeoutMs: 20_000 })
-    const directory = join(this.directory, `temporary-${number}`)
+    const directory = join(this.#root, `temporary-${number}`)
     const runner = new JobRunner({
       messenger,
       kv,
@@ -139,10 +115,19 @@ export class RunnerCluster {
     return left
   }
 
+  /** Prepares the running nodes for another test, with an empty store, a new `directory` and no faults. */
+  async reset(): Promise<void> {
+    this.network.heal()
+    this.network.setFaults({})
+    for (const { kv } of this.nodes) Object.assign(kv, { faults: reliableFaults, cut: 'none' })
+    for await (const key of this.first.kv.keys()) await this.first.kv.delete(key)
+    this.directory = await mkdtemp(join(this.#root, 'test-'))
+  }
+
   async close(): Promise<void> {
     await Promise.all(this.nodes.map(({ runner }) => runner.close()))
     await Promise.all(this.nodes.map(({ messenger }) => messenger.close()))
-    await rm(this.directory, { recursive: true, force: true })
+    await rm(this.#root, { recursive: true, force: true })
   }
 }
 
@@ -177,7 +162,8 @@ export async function startedTasks(directory: string): Promise<string[]> {
   const tasks: string[] = []
   for (const file of await readdir(directory)) {
     const task = /^started-(.+)-\d+$/.exec(file)?.[1]
-    if (task !== undefined) for (const _mark of await readFile(join(directory, file))) tasks.push(task)
+    // Tests poll this, and reading each file asynchronously would keep a processor busy.
+    if (task !== undefined) tasks.push(...Array<string>(statSync(join(directory, file)).size).fill(task))
   }
   return tasks.sort()
 }

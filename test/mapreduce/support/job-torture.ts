@@ -6,13 +6,14 @@
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type KV, openLocal, openOutput } from '../../../src/index.js'
+import { type KV, openLocal, openOutput } from 'quorate'
 import type { JobResult } from '../../../src/mapreduce/index.js'
 import { readRecord } from '../../../src/mapreduce/record/job-record.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
 import { jobs } from './cluster.js'
-import { JobCluster, optionsOf, type SentJob } from './member-process.js'
+import { JobCluster } from './member-process.js'
+import { optionsOf, type SentJob } from './sent-job.js'
 import { makeDocuments } from './sequential.js'
 
 export interface JobTortureOptions {
@@ -54,7 +55,7 @@ async function contentOf({ output }: JobResult, kv: KV, location: string): Promi
 export async function runJobTorture({ seed, kills, log }: JobTortureOptions): Promise<JobTortureSummary> {
   const random = new SeededRandom(seed)
   // There are more nodes than replicas, so that each map reads one shard.
-  const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
+  const cluster = await JobCluster.start({ size: 4, workers: () => 2, threadMode: {} })
   const reference = await openLocal({ location: join(cluster.directory, 'calm'), jobs })
   const expected = new Map<string, string>()
   const violations: string[] = []

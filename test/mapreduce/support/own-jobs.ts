@@ -9,7 +9,7 @@ export type OwnJobs = Awaited<ReturnType<typeof openWithJobs>>
 
 export async function openWithJobs(definitions: Record<string, string>, define = 'defineJob') {
   const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
-  const library = new URL('../../../src/mapreduce/index.js', import.meta.url)
+  const library = new URL(`../../../src/mapreduce/api/${define === 'defineJoin' ? 'join' : 'job'}.js`, import.meta.url)
   const jobs: Record<string, URL> = {}
   for (const [name, text] of Object.entries(definitions)) {
     jobs[name] = pathToFileURL(join(directory, `${name}.mjs`))

@@ -12,13 +12,13 @@ import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { jobs } from '../support/cluster.js'
 
-const source = (path: string) => new URL(`../../../src/${path}`, import.meta.url)
+const bundled = (path: string) => new URL(`../../../bundle/${path}`, import.meta.url)
 const run = promisify(execFile)
 
 /** The arguments for an application that runs one job and prints its result. */
 function application(directory: string, job: string, params: unknown, prelude = ''): string[] {
   const program = `
-    import { fromItems, openLocal, toArray } from '${source('index.js')}'
+    import { fromItems, openLocal, toArray } from '${bundled('index.js')}'
     ${prelude}
     const jobs = { ${job}: new URL('${jobs[job]}') }
     const store = await openLocal({ location: ${JSON.stringify(directory)}, shards: 1, workers: 1, jobs })
@@ -88,7 +88,14 @@ describe('a task process', () => {
     withTempDirectory(async (directory) => {
       const input = join(directory, 'input')
       await writeFile(input, 'a\n')
-      const words = [source('command/main.js'), 'run', jobs['crashing']!, input, '--params', '{"how":"print","at":"a"}']
+      const words = [
+        bundled('command/main.js'),
+        'run',
+        jobs['crashing']!,
+        input,
+        '--params',
+        '{"how":"print","at":"a"}',
+      ]
       const paths = words.map((word) => (typeof word === 'string' ? word : fileURLToPath(word)))
       expect(await run(process.execPath, paths)).to.deep.equal({
         stdout: 'key of a\t1\n',
@@ -104,11 +111,11 @@ describe('a task process', () => {
       const job = join(directory, 'greedy.mjs')
       await writeFile(
         job,
-        `import { defineJob } from '${source('mapreduce/api/job.js')}'
+        `import { defineJob } from '${bundled('mapreduce/index.js')}'
         const map = (_record, { attempt }) => { for (const all = []; attempt === 1; ) all.push({}); throw 'again' }
         export default defineJob({ name: 'greedy', map, reduce() {} })`,
       )
-      const words = [fileURLToPath(source('command/main.js')), 'run', job, input, '--task-heap', '24M']
+      const words = [fileURLToPath(bundled('command/main.js')), 'run', job, input, '--task-heap', '24M']
       const { stderr } = (await failureOf(run(process.execPath, words))) as { stderr: string }
       expect(stderr).to.match(/^quorate run: .*input: The task ran out of memory.* --task-heap \(now 24 MiB\).*\n$/)
     }))
