@@ -13,6 +13,7 @@ import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { releases, unpackRelease } from '../support/release-directories.js'
 import { newSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import {
   changeFile,
   corruptRecords,
@@ -85,7 +86,10 @@ describe('salvageLocal', () => {
         const edges = [0, 4, 5, 6, original.length - 1, original.length - 45, original.length - 60].filter(
           (at) => at >= 0,
         )
-        for (const at of [...edges, ...Array.from({ length: 3 }, () => random.integer(0, original.length - 1))]) {
+        for (const at of [
+          ...edges,
+          ...Array.from({ length: sized(1, 3) }, () => random.integer(0, original.length - 1)),
+        ]) {
           changeFile(file, (bytes) => (bytes[at]! ^= 1 << random.integer(0, 7)))
           const label = `byte ${at} of ${basename(file)}`
           if ((await expectComplete(fixture, label)).length === 0)
@@ -98,7 +102,8 @@ describe('salvageLocal', () => {
   it('reports every key that is missing or outdated after overwritten, truncated and deleted files', () =>
     withStore(async ({ location, model, random, reset }) => {
       const kinds = new Set<string>()
-      for (let run = 0; run < 50; run++) {
+      // A small campaign goes on until it has produced each of the four kinds of findings.
+      for (let run = 0; run < (kinds.size < 4 ? 50 : sized(15, 50)); run++) {
         reset()
         const done: string[] = []
         const files = filesOf(location, /\.ldb$|\.log$/)

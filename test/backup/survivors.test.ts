@@ -9,9 +9,10 @@ import { text } from '../labs/support/kv-helpers.js'
 import { keys, labShards, shardOfKey } from '../labs/support/shard-lab.js'
 import { failureOf } from '../support/conditions.js'
 import { firstSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { type RecoveryLab, withRecoveryLab } from './support/recovery-lab.js'
 
-const seeds = Array.from({ length: 3 }, (_, offset) => firstSeed + offset)
+const seeds = Array.from({ length: sized(1, 3) }, (_, offset) => firstSeed + offset)
 const ignore = () => {}
 
 /** Starts transactions that each create three keys of their own, and optionally moves. They end with the lab. */
@@ -225,15 +226,10 @@ describe('recovery from the survivors of a simulated cluster', () => {
     }))
 
   for (const action of ['offer', 'arrive', 'freeze', 'install', 'release', 'purged'] as const) {
-    it(`keeps every key once if a survivor stopped at the step "${action}" of a move`, () =>
-      withRecoveryLab(firstSeed, async (lab) => {
-        const { values, survivors } = await crashDuringMove(lab, MoveAction[action])
-        expect((await lab.merge(survivors)).values).to.deep.equal(values)
-      }))
-
-    it(`serves every shard after a recovery in place at the step "${action}" of a move`, () =>
+    it(`merges every key once, and serves every shard after a recovery in place, at the step "${action}" of a move`, () =>
       withRecoveryLab(firstSeed, async (lab) => {
         const { values, groups, shard, survivors, crashed } = await crashDuringMove(lab, MoveAction[action])
+        expect((await lab.merge(survivors)).values).to.deep.equal(values)
         const isKept = (key: string, at: number) =>
           shardOfKey(key) === shard ? action !== 'arrive' : groups[at] === survivors.indexOf(crashed) + 1
         await checkServes(lab, crashed, shard, new Map([...values].filter(([key], at) => isKept(key, at))))

@@ -8,6 +8,7 @@ import { writeTownsJob } from '../mapreduce/support/towns-job.js'
 import { failureOf, until } from '../support/conditions.js'
 import { freePorts } from '../support/directories.js'
 import { type Build, currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { usualThreadMode } from '../support/thread-mode.js'
 
 describe('a member of this build beside one of the last release', () => {
   const members: { readonly build: Build; readonly node: Node }[] = []
@@ -22,7 +23,10 @@ describe('a member of this build beside one of the last release', () => {
     for (const [at, { id, address }] of nodes.entries()) {
       const build = builds[at]!
       const options = { id, location: join(directory, id), jobs, workers: 1, bootstrap: { nodes, groups: 1 } }
-      members.push({ build, node: await build.openNode({ ...options, transport: build.tcp({ listen: address }) }) })
+      members.push({
+        build,
+        node: await build.openNode({ ...options, ...usualThreadMode, transport: build.tcp({ listen: address }) }),
+      })
     }
     await Promise.all(members.map(({ node }) => node.ready()))
   })

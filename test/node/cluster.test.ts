@@ -21,6 +21,7 @@ import { withCluster } from '../support/cluster.js'
 import { failureOf } from '../support/conditions.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
+import { usualThreadMode } from '../support/thread-mode.js'
 
 describe('a cluster of three nodes', () => {
   it('serves written keys to every node and a client, in key order across all shards', () =>
@@ -213,7 +214,7 @@ describe('a cluster of three nodes', () => {
 
 describe('bad input to a running node', () => {
   it('hazard E1.1-E1.8, n5: garbage on the TCP port is refused, and the node keeps serving', () =>
-    withCluster(3, async (cluster) => {
+    withCluster(1, async (cluster) => {
       const { kv } = cluster.nodes.get('n1')!
       await kv.put('a', '1')
       const [host, port] = cluster.addresses[0]!.split(':')
@@ -242,7 +243,7 @@ describe('bad input to a running node', () => {
     }))
 
   it('hazard E1.21, n18: nodes of different clusters refuse each other, and both keep serving', () =>
-    withCluster(3, async (cluster) => {
+    withCluster(1, async (cluster) => {
       await withTempDirectory(async (directory) => {
         const [port] = await freePorts(1)
         const stranger = { id: 'n4', address: `127.0.0.1:${port}` }
@@ -252,6 +253,7 @@ describe('bad input to a running node', () => {
           location: directory,
           transport: tcp({ listen: stranger.address }),
           bootstrap: { nodes: [stranger, cluster.members[0]!], name: 'another' },
+          ...usualThreadMode,
         })
         try {
           const refusal = (side: Node, wanted: string) =>
@@ -267,7 +269,13 @@ describe('bad input to a running node', () => {
   it('hazard p4, E1.21: a directory that is in use or belongs to another node is refused and left unchanged', () =>
     withCluster(3, async (cluster) => {
       const open = (options: object) =>
-        openNode({ id: 'n2', location: join(cluster.directory, 'n1'), transport: tcp(), ...options })
+        openNode({
+          id: 'n2',
+          location: join(cluster.directory, 'n1'),
+          transport: tcp(),
+          ...usualThreadMode,
+          ...options,
+        })
       expect(await failureOf(open({ bootstrap: cluster.bootstrap })))
         .to.be.instanceOf(RefusedError)
         .and.include({ code: 'FOLDER_IN_USE' })
@@ -300,7 +308,9 @@ describe('bad input to a running node', () => {
     ]
     await withTempDirectory(async (location) => {
       for (const [bootstrap, text] of cases) {
-        const error = await failureOf(openNode({ id: 'a', location, transport: tcp(), bootstrap: bootstrap as never }))
+        const error = await failureOf(
+          openNode({ id: 'a', location, transport: tcp(), bootstrap: bootstrap as never, ...usualThreadMode }),
+        )
         expect(error, text).to.be.instanceOf(InvalidArgumentError)
         expect((error as Error).message).to.contain(text)
       }

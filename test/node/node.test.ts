@@ -11,6 +11,7 @@ import { InvalidArgumentError, type Node, openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withCluster } from '../support/cluster.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
+import { usualThreadMode } from '../support/thread-mode.js'
 
 async function useAll(nodes: Iterable<Node>): Promise<void> {
   const keys = Array.from({ length: 40 }, (_, at) => `key-${String(at).padStart(2, '0')}`)
@@ -112,6 +113,7 @@ describe('Node', () => {
         location,
         transport: tcp({ listen: address }),
         bootstrap: { ...bootstrap, nodes: [] },
+        ...usualThreadMode,
       }).catch((error: unknown) => error)
       expect(broken).to.be.instanceOf(InvalidArgumentError)
       // The reason counts, not what went wrong while it was cleaned up.
@@ -132,7 +134,13 @@ describe('Node', () => {
         },
       }).catch((error: unknown) => error)
       expect(closing).to.be.instanceOf(InvalidArgumentError)
-      const node = await openNode({ id: 'a', location, transport: tcp({ listen: address }), bootstrap })
+      const node = await openNode({
+        id: 'a',
+        location,
+        transport: tcp({ listen: address }),
+        bootstrap,
+        ...usualThreadMode,
+      })
       try {
         await node.kv.put('a', '1')
       } finally {
@@ -177,7 +185,7 @@ describe('Node', () => {
       const read = await node.kv.get('a', { timeoutMs: 200 }).catch((error: unknown) => error)
       expect(read).to.include({ code: 'TIMEOUT' })
       await node.close()
-      const again = await openNode({ location, transport: tcp({ listen: address }) })
+      const again = await openNode({ location, transport: tcp({ listen: address }), ...usualThreadMode })
       try {
         expect((await again.kv.get('a'))?.version).to.equal(1)
       } finally {
@@ -187,8 +195,8 @@ describe('Node', () => {
 
   it('a pending openNode keeps the process alive until it settles', async () => {
     const script = `
-      import { openNode } from ${JSON.stringify(new URL('../../src/index.js', import.meta.url).href)}
-      import { tcp } from ${JSON.stringify(new URL('../../src/transport/tcp.js', import.meta.url).href)}
+      import { openNode } from ${JSON.stringify(new URL('../../bundle/index.js', import.meta.url).href)}
+      import { tcp } from ${JSON.stringify(new URL('../../bundle/transport/tcp.js', import.meta.url).href)}
       try {
         await openNode({ role: 'client', transport: tcp(), seeds: ['127.0.0.1:1'], openTimeoutMs: 300 })
       } catch (error) {

@@ -12,6 +12,7 @@ import { Queue } from '../../src/queue/index.js'
 import { openMemory } from '../../src/testing/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
+import { usualThreadMode } from '../support/thread-mode.js'
 
 /** Starts a function under a lock. It ignores its signal, and runs `last` when it is told to finish. */
 async function enter(lock: NamedLock, last: () => unknown = () => {}) {
@@ -33,7 +34,7 @@ describe('stopping a store', () => {
   const transport = tcp({ listen: '127.0.0.1:0' })
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-test-'))
-    staying = await openNode({ location: join(directory, 'a'), transport, bootstrap: true })
+    staying = await openNode({ location: join(directory, 'a'), transport, bootstrap: true, ...usualThreadMode })
   })
   beforeEach(async () => {
     leaving = await openNode({ role: 'client', seeds: [transport.address], transport: tcp() })

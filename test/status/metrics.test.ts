@@ -17,6 +17,7 @@ import { statusHandler } from '../../src/status/index.js'
 import { histogram } from '../../src/status/prometheus.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
+import { thorough } from '../support/thorough.js'
 import { threadModes } from '../support/thread-mode.js'
 import { textOf, withServer } from './support/http.js'
 import { httpOf, metricOf, metricsOf } from './support/views.js'
@@ -44,7 +45,7 @@ async function metricsWithQueues(node: Node): Promise<Record<string, number>> {
 }
 
 for (const thread of threadModes)
-  describe(`the metrics of a cluster with thread: ${thread}`, () => {
+  describe(thorough(`the metrics of a cluster with thread: ${thread}`, !thread), () => {
     let cluster: TestCluster
     let client: Node
     const member = (id = 'n1') => cluster.nodes.get(id)!

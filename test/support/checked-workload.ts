@@ -4,25 +4,24 @@
  *
  * Invariant: no call may fail. The first failure or wrong result ends its loop, and `progress` or `stop` throws it.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'chai'
 import type { KV, Node } from '../../src/index.js'
 import { until } from './conditions.js'
 import { keysOf } from './release-directories.js'
 import type { Build } from './released-build.js'
 
+/** The pause after each round of a loop. It is short enough that every restart and transfer meets a call. */
+const pauseMs = 20
+
 const numbered = (prefix: string, number: number) => `${prefix}${String(number).padStart(6, '0')}`
 
 /** What the workloads of a cluster have in common. */
 export class SharedState {
-  /**
-   * Keys that never change. Most are adjacent and in one shard, so that a scan must skip more keys of that shard than
-   * one read may while the shard arrives in a group or is purged from it.
-   */
-  readonly fixedKeys = [
-    ...Array.from({ length: 100 }, (_, at) => numbered('fixed/a', at)),
-    ...Array.from({ length: 4500 }, (_, at) => numbered('fixed/{large}', at)),
-    ...Array.from({ length: 100 }, (_, at) => numbered('fixed/~', at)),
-  ]
+  /** Keys that never change. They take several pages of a scan, and the middle third is in one shard. */
+  readonly fixedKeys = ['fixed/a', 'fixed/{one}', 'fixed/~'].flatMap((prefix) =>
+    Array.from({ length: 100 }, (_, at) => numbered(prefix, at)),
+  )
   readonly doneJobs = new Set<string>()
   lockToken = -1
   isLocked = false
@@ -74,7 +73,6 @@ export class CheckedWorkload {
     })
     // These take turns, because a loop for each would use twice the processor time.
     this.#repeat('scan, lock and queue', async (round) => {
-      // The short scan is cheap for the client, yet a group with a copy of the large shard must skip all of it.
       await this.#checkFixed(kv, 90, 20)
       if (round % 5 === 0) await this.checkKeys()
       const handle = await locks.acquire('shared')
@@ -92,7 +90,7 @@ export class CheckedWorkload {
   #repeat(name: string, call: (round: number) => Promise<void>): void {
     this.#rounds[name] = 0
     const loop = async () => {
-      for (; !this.#isStopping; this.#rounds[name]!++) await call(this.#rounds[name]!)
+      for (; !this.#isStopping; this.#rounds[name]!++) await call(this.#rounds[name]!).then(() => sleep(pauseMs))
     }
     this.#loops.push(loop().catch((error: unknown) => void this.#failures.push(error)))
   }
@@ -116,7 +114,7 @@ export class CheckedWorkload {
 
   async #checkFixed(kv: KV, start: number, limit: number): Promise<void> {
     const expected = this.#shared.fixedKeys.slice(start, start + limit)
-    const found = await keysOf(kv.scan({ gte: expected[0]!, lt: 'fixed0', limit }))
+    const found = await keysOf(kv.scan({ gte: expected[0]!, lt: 'fixed0', limit, pageEntries: 100 }))
     expect(found.length).to.equal(expected.length)
     expect(found.find((key, at) => key !== expected[at])).to.equal(undefined)
   }

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 /**
  * Polls until a condition holds. The default timeout of 90 seconds is half of mocha's, because a longer wait would
  * leave nodes open after mocha has abandoned the test. `what` goes into the timeout error, and describes the expected
- * or the actual state.
+ * or the actual state. The polls of a long wait slow down to one in 20 ms, to save processor time.
  */
 export async function until(
   condition: () => boolean | Promise<boolean>,
@@ -12,13 +12,14 @@ export async function until(
   timeoutMs = 90_000,
   pollMs = 5,
 ): Promise<void> {
-  const endMs = performance.now() + timeoutMs
+  const startMs = performance.now()
   while (!(await condition())) {
-    if (performance.now() > endMs) {
+    const waitedMs = performance.now() - startMs
+    if (waitedMs > timeoutMs) {
       const description = typeof what === 'string' ? what : JSON.stringify(await what())
       throw new Error(`Timed out after ${timeoutMs} ms waiting for: ${description}`)
     }
-    await sleep(pollMs)
+    await sleep(pollMs && Math.max(pollMs, Math.min(waitedMs / 20, 20)))
   }
 }
 

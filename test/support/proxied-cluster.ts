@@ -2,7 +2,8 @@
  * ProxiedCluster runs members and clients over `tcp()`, with a LinkProxy that can break single links.
  *
  * The proxy cannot tell who has dialled an encrypted connection. Members with a secret therefore advertise their own
- * ports, and only the connections from this thread, which runs the clients, to the first member go through the proxy.
+ * ports and have their own threads. Only the connections from this thread, which runs the clients, to the first member go
+ * through the proxy.
  */
 import { Socket } from 'node:net'
 import { join } from 'node:path'
@@ -13,6 +14,7 @@ import { clientEnd, LinkProxy, type ProxiedNode } from '../processes/support/lin
 import { until } from './conditions.js'
 import { freePorts, withTempDirectory } from './directories.js'
 import { type Build, currentBuild } from './released-build.js'
+import { onOwnThread, usualThreadMode } from './thread-mode.js'
 
 export const patient = { timeoutMs: 60_000 }
 
@@ -83,7 +85,9 @@ export class ProxiedCluster {
   async start(id: string, build: Build = currentBuild, overrides: Partial<MemberOptions> = {}): Promise<Node> {
     const options = this.optionsOf(id)
     const transport = build.tcp({ ...options.transport, onRefused: (...refusal) => this.refusals.push(refusal) })
-    const node = await build.openNode({ ...options, requestTimeoutMs: patient.timeoutMs, ...overrides, transport })
+    const mode = this.#security === undefined ? usualThreadMode : onOwnThread
+    const requestTimeoutMs = patient.timeoutMs
+    const node = await build.openNode({ ...options, requestTimeoutMs, ...mode, ...overrides, transport })
     node.on('refused', (refusal) => this.refusals.push(refusal))
     this.nodes.set(id, node)
     this.transports.set(id, transport)

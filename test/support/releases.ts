@@ -2,7 +2,8 @@
  * Runs this release and a synthetic next release in one process. The next release is a patched copy of the compiled
  * files: it supports the next protocol version, and writes log entries that this release cannot apply.
  */
-import { cp, mkdir, readFile, symlink, writeFile } from 'node:fs/promises'
+import { cp, mkdtemp, readFile, rm, symlink, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { protocol } from '../../src/base/protocol.js'
@@ -15,25 +16,38 @@ export interface Release {
 }
 
 export interface NextRelease extends Release {
-  /** Returns the number of log entries in the new format that its leaders have written. */
-  readonly newEntries: () => number
+  /**
+   * The protocol version from which it writes the new entries. A test lowers it to simulate the mistake that protocol
+   * versions exist to prevent.
+   */
+  writesFrom: number
+  /** The number of log entries in the new format that its leaders have written in this test. */
+  newEntries: number
   /** Imports one of its modules by the path below `src`. */
   readonly load: (file: string) => Promise<Record<string, unknown>>
 }
 
 const compiled = fileURLToPath(new URL('../../src/', import.meta.url))
 const modules = fileURLToPath(new URL('../../../node_modules', import.meta.url))
-const counterOf = globalThis as unknown as Record<string, number>
-let copies = 0
 
-/**
- * Builds the next release in a directory. `writesFrom` is the protocol version from which it writes the new entries. A
- * lower value than the default simulates the mistake that protocol versions exist to prevent.
- */
-export async function makeNextRelease(directory: string, writesFrom = protocol.latest + 1): Promise<NextRelease> {
-  const counter = `quorateNewEntries${++copies}`
-  counterOf[counter] = 0
-  await mkdir(directory, { recursive: true })
+/** Builds the next release before the tests of the current suite, which share it. Only one suite of a file may do so. */
+export function useNextRelease(): NextRelease {
+  const next = {} as NextRelease
+  let directory: string
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
+    // The patched code reaches the object through a global variable, so its members must run in this thread.
+    Object.assign(globalThis, { quorateNextRelease: Object.assign(next, await build(directory)) })
+  })
+  beforeEach(() => {
+    next.writesFrom = protocol.latest + 1
+    next.newEntries = 0
+  })
+  after(() => rm(directory, { recursive: true, force: true }))
+  return next
+}
+
+async function build(directory: string): Promise<Release & Pick<NextRelease, 'load'>> {
   await cp(compiled, join(directory, 'src'), {
     recursive: true,
     filter: (file) => !file.endsWith('.map') && !file.endsWith('.d.ts'),
@@ -57,7 +71,7 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
   await change('engine/service/write-service.js', [
     [
       'stampEntry(payload,',
-      `if (this.#context.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 99; globalThis.${counter}++; }\n        stampEntry(payload,`,
+      'if (this.#context.ownership.protocolVersion >= quorateNextRelease.writesFrom) { payload[0] = 99; quorateNextRelease.newEntries++; }\n        stampEntry(payload,',
     ],
   ])
   const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)
@@ -65,5 +79,5 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
     typeof Index,
     typeof Tcp,
   ]
-  return { openNode, tcp, load, newEntries: () => counterOf[counter]! }
+  return { openNode, tcp, load }
 }

@@ -19,6 +19,7 @@ import { DiskGate } from '../../engine/support/engine-fixture.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
+import { onOwnThread, usualThreadMode } from '../../support/thread-mode.js'
 
 const ids = ['a', 'b', 'c']
 const text = (found: { value: Uint8Array } | undefined) => found && Buffer.from(found.value).toString()
@@ -160,8 +161,8 @@ describe('the list of initial members', () => {
       await site.assignAddresses(...ids, 'x')
       const right = { nodes: site.list(...ids) }
       const wrong = { nodes: site.list('a', 'b', 'x') }
-      const a = await site.open('a', { bootstrap: right })
-      const b = await site.open('b', { bootstrap: wrong })
+      const a = await site.open('a', { bootstrap: right, ...onOwnThread })
+      const b = await site.open('b', { bootstrap: wrong, ...onOwnThread })
       expect(a.status()).to.include({ state: 'founding', clusterId: '' })
       await until(() =>
         a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /a different bootstrap list/.test(reason)),
@@ -191,7 +192,7 @@ describe('the list of initial members', () => {
         { id: 'a', address: site.address('a'), reason: b.status().waitingFor![0]!.reason },
         b.status().waitingFor![1],
       ])
-      await Promise.all(['b', 'c'].map((id) => site.open(id, { bootstrap: right })))
+      await Promise.all(['b', 'c'].map((id) => site.open(id, { bootstrap: right, ...onOwnThread })))
       await a.kv.put('k', 'v')
       expect(a.status().waitingFor).to.deep.equal([])
     }))
@@ -397,9 +398,21 @@ describe('after a retryable error', () => {
         const asking = { role: 'client' as const, transport: transport(), seeds: [first], openTimeoutMs: 200 }
         for (const options of [joining, joining, asking])
           expect(await failureOf(openNode(options))).to.include({ code: 'TIMEOUT', retryable: true })
-        const a = await openNode({ id: 'a', location: `${directory}/a`, transport: transport(first), bootstrap: true })
+        const a = await openNode({
+          id: 'a',
+          location: `${directory}/a`,
+          transport: transport(first),
+          bootstrap: true,
+          ...usualThreadMode,
+        })
         // The address is taken: that passes too.
-        const taken = { id: 'x', location: `${directory}/x`, transport: transport(second), bootstrap: true as const }
+        const taken = {
+          id: 'x',
+          location: `${directory}/x`,
+          transport: transport(second),
+          bootstrap: true as const,
+          ...usualThreadMode,
+        }
         const b = await openNode({ ...joining, openTimeoutMs: 10_000 })
         expect(await failureOf(openNode(taken))).to.include({ retryable: true })
         const client = await openNode({ ...asking, openTimeoutMs: 10_000 })

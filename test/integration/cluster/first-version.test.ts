@@ -13,7 +13,8 @@ import { describeReleases } from '../../../src/status/releases.js'
 import { failureOf } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../../support/released-build.js'
-import { makeNextRelease, type Release } from '../../support/releases.js'
+import { type Release, useNextRelease } from '../../support/releases.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 
 const { version: thisRelease } = JSON.parse(readFileSync(packageFileUrl('package.json'), 'utf8'))
 const ids = ['a', 'b', 'c']
@@ -22,19 +23,26 @@ const patient = { timeoutMs: 60_000 }
 
 type Start = (id: string, build?: Release, options?: Partial<MemberOptions>) => Promise<Node>
 
-function withMembers(members: string[], test: (start: Start, directory: string) => Promise<void>): Promise<void> {
+function withMembers(members: string[], test: (start: Start) => Promise<void>): Promise<void> {
   return withTempDirectory(async (directory) => {
     const ports = await freePorts(members.length)
     const nodes = members.map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
     const opened: Node[] = []
     const start: Start = async (id, { openNode, tcp } = currentBuild, options = {}) => {
       const transport = tcp({ listen: nodes[members.indexOf(id)]!.address })
-      const node = await openNode({ id, location: join(directory, id), transport, bootstrap: { nodes }, ...options })
+      const node = await openNode({
+        id,
+        location: join(directory, id),
+        transport,
+        bootstrap: { nodes },
+        ...usualThreadMode,
+        ...options,
+      })
       opened.push(node)
       return node
     }
     try {
-      await test(start, directory)
+      await test(start)
       expect(opened.flatMap((node) => node.status().failure ?? [])).to.deep.equal([])
     } finally {
       await Promise.all(opened.map((node) => node.close()))
@@ -49,6 +57,7 @@ async function useAllFeatures(node: Node): Promise<void> {
 }
 
 describe('the first protocol version of a cluster', () => {
+  const next = useNextRelease()
   const seams = new Seams()
   afterEach(() => seams.remove())
   /** The seam reaches only the engines that run in this thread. */
@@ -79,8 +88,7 @@ describe('the first protocol version of a cluster', () => {
 
   for (const upgraded of [ids, ['a', 'b'], ['b', 'c']])
     it(`is the highest that all support if ${upgraded.join(', ')} run the next release`, () =>
-      withMembers(ids, async (start, directory) => {
-        const next = await makeNextRelease(join(directory, 'next'))
+      withMembers(ids, async (start) => {
         suppressAnnouncements()
         suppressAnnouncements((await next.load('cluster/map-keeper.js')).MapKeeper as typeof MapKeeper)
         const buildOf = (id: string) => (upgraded.includes(id) ? next : currentBuild)
@@ -100,6 +108,8 @@ describe('the first protocol version of a cluster', () => {
       const error = await failureOf(a.mapReduce(job).result())
       expect(error).to.include({ code: 'TIMEOUT' })
       expect((error as Error).message).to.include('waiting for initial member b')
+      // A job that did not wait would end with the same error, but only after a minute of attempts to reserve its id.
+      expect(a.monitor.operations.kinds.transaction.errors.get('TIMEOUT'), 'failed transactions').to.equal(0)
     }))
 
   for (const oldId of ['a', 'c'])

@@ -19,7 +19,7 @@ import { flipBitOfEntry } from '../../engine/support/log-fixture.js'
 import { until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
-import { usualThreadMode } from '../../support/thread-mode.js'
+import { onOwnThread, usualThreadMode } from '../../support/thread-mode.js'
 
 /** Nodes by id, each with a folder and an address of its own, opened with options that the test gives. */
 class Site {
@@ -109,21 +109,21 @@ const keys = Array.from({ length: 100 }, (_, at) => `key-${at}`)
 describe('cluster membership', () => {
   it('a cluster grows from one node to three, reports its replication, and survives the loss of the first', () =>
     withSite(async (site) => {
-      const a = await site.open('a', { bootstrap: true })
+      const a = await site.open('a', { bootstrap: true, ...onOwnThread })
       await Promise.all(keys.map((key) => a.kv.put(key, 'from a')))
       expect(a.status().state).to.equal('member')
       await until(() => a.status().groups.every(({ role }) => role === 'leader'))
       for (const { voters, live, wanted } of a.status().groups)
         expect({ voters, live, wanted }).to.deep.equal({ voters: ['a'], live: 1, wanted: 3 })
       const seeds = [site.addresses.get('a')!]
-      const b = await site.open('b', { seeds })
-      const c = await site.open('c', { seeds })
+      const b = await site.open('b', { seeds, ...onOwnThread })
+      const c = await site.open('c', { seeds, ...onOwnThread })
       await until(() => isReplicatedOn([a, b, c], ['a', 'b', 'c']))
       expect([b.status().state, c.status().state]).to.deep.equal(['member', 'member'])
       await Promise.all(keys.map((key) => c.kv.put(key, 'from c')))
       await site.close('a')
       for (const key of keys) expect((await b.kv.get(key))?.version).to.equal(2)
-      const again = await site.open('a')
+      const again = await site.open('a', onOwnThread)
       await until(() => isReplicatedOn([again, b, c], ['a', 'b', 'c']))
     }))
 
@@ -291,6 +291,7 @@ describe('cluster membership', () => {
       const twin = openNode({
         id: 'b',
         location: site.location('twin'),
+        ...usualThreadMode,
         transport: tcp({ listen: `127.0.0.1:${port}` }),
         seeds,
       })

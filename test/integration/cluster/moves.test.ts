@@ -3,6 +3,7 @@
  * are recorded, and the history must be linearizable.
  */
 import { Writable } from 'node:stream'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'chai'
 import { InvalidArgumentError, type Node, openNode, type WatchEvent } from '../../../src/index.js'
 import { shardOf } from '../../../src/kv/sharding.js'
@@ -11,6 +12,8 @@ import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { checkContent, locationsOf, unpackRelease } from '../../support/release-directories.js'
+import { sized } from '../../support/thorough.js'
+import { onOwnThread } from '../../support/thread-mode.js'
 
 const shards = 8
 const bootstrap = { groups: 2, shards }
@@ -64,7 +67,8 @@ describe('shard moves', () => {
         await watch.ready
         const counting = Array.from({ length: 4 }, () => repeat(() => client.kv.increment(key)))
         const reading = repeat(() => node.kv.get(key))
-        for (let turn = 0; turn < 4; turn++) await move(cluster, key)
+        const turns = sized(2, 4)
+        for (let turn = 0; turn < turns; turn++) await move(cluster, key)
         const counts = await Promise.all(counting.map((each) => each.stop()))
         await reading.stop()
         const total = counts.reduce((sum, count) => sum + count, 0)
@@ -85,11 +89,12 @@ describe('shard moves', () => {
         expect(await client.kv.count({ prefix: '{tag}leased' })).to.equal(0)
 
         const moves = await client.cluster.moves()
-        expect(moves.filter(({ outcome }) => outcome === 'moved')).to.have.length(4)
+        expect(moves.filter(({ outcome }) => outcome === 'moved')).to.have.length(turns)
         expect((await client.cluster.explain(key)).stage).to.equal('serving')
         await client.close()
       },
       bootstrap,
+      onOwnThread,
     )
   })
 
@@ -112,7 +117,7 @@ describe('shard moves', () => {
           expect((await node.cluster.backup(writable, { timeoutMs: 30_000 })).entries).to.equal(keys.length)
         })
         const wanted = (shard: number, turn: number) => 1 + ((shard + turn) % 2)
-        for (let turn = 1; turn <= 3; turn++)
+        for (let turn = 1; turn <= sized(2, 3); turn++)
           await Promise.all(
             Array.from({ length: shards }, (_, shard) =>
               node.cluster.moveShard(shard, wanted(shard, turn), { timeoutMs: 60_000 }),
@@ -216,7 +221,7 @@ describe('rebalancing', () => {
         const node = cluster.nodes.get('n1')!
         const keys = Array.from({ length: 100 }, (_, at) => `key ${at}`)
         await Promise.all(keys.map((key) => node.kv.put(key, key)))
-        const counting = repeat(() => node.kv.increment('count'))
+        const counting = repeat(() => node.kv.increment('count').then(() => sleep(20)))
         const sizes = () => node.cluster.groups().map(({ group, shards: count }) => [group, count])
         expect(await node.cluster.addGroup()).to.equal(3)
         await until(

@@ -117,7 +117,13 @@ describe('recovery from a lost quorum', () => {
       const bootstrap = { nodes: list, groups: 2, replicas: 1 }
       const nodes = await Promise.all(
         list.map(({ id, address }) =>
-          openNode({ id, location: join(directory, id), transport: tcp({ listen: address }), bootstrap }),
+          openNode({
+            id,
+            location: join(directory, id),
+            transport: tcp({ listen: address }),
+            bootstrap,
+            ...usualThreadMode,
+          }),
         ),
       )
       const keys = Array.from({ length: 20 }, (_, at) => `key-${at}`)
@@ -130,7 +136,12 @@ describe('recovery from a lost quorum', () => {
         .to.be.instanceOf(RefusedError)
         .and.include({ code: 'GROUPS_LOST' })
       await recoverFromQuorumLoss({ location, acceptLostGroups: true })
-      const node = await openNode({ id: 'a', location, transport: tcp({ listen: list[0]!.address }) })
+      const node = await openNode({
+        id: 'a',
+        location,
+        transport: tcp({ listen: list[0]!.address }),
+        ...usualThreadMode,
+      })
       try {
         const found = await node.kv.getMany(keys)
         const kept = found.filter((entry) => entry !== undefined).length

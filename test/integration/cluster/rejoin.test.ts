@@ -11,6 +11,7 @@ import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { type Site, withSite } from '../../support/site.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 import { quickTimers } from '../../support/timers.js'
 import { withWarnings } from '../../support/warnings.js'
 
@@ -96,7 +97,14 @@ describe('a node with rejoinIfCorrupt', () => {
         const transport = tcp({ listen: site.address('a') })
         site.nodes.set(
           'a',
-          await openNode({ location: site.location('a'), transport, bootstrap: true, logger, ...rejoin }),
+          await openNode({
+            location: site.location('a'),
+            transport,
+            bootstrap: true,
+            logger,
+            ...rejoin,
+            ...usualThreadMode,
+          }),
         )
         await expectHealed(site, 'a')
         const [path, ...others] = setAsideIn(site, 'a') as [string]
@@ -159,7 +167,7 @@ describe('a node with rejoinIfCorrupt', () => {
         for (const database of ['log', 'state']) remove(database, /\.ldb$/)(location)
       })
       const transport = tcp({ listen: site.address('a') })
-      const anonymous = openNode({ location: site.location('a'), transport, ...rejoin })
+      const anonymous = openNode({ location: site.location('a'), transport, ...rejoin, ...usualThreadMode })
       expect(await failureOf(anonymous))
         .to.have.property('message')
         .that.matches(/pass `id`/)

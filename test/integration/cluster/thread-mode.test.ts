@@ -1,11 +1,11 @@
-/** Checks the mode of this directory's tests, which would also pass if their members silently lost their threads. */
+/** Checks the mode of the cluster helpers, because the thorough run would also pass if its members had no threads. */
 import { expect } from 'chai'
 import { withCluster } from '../../support/cluster.js'
 import { withSite } from '../../support/site.js'
 import { sized } from '../../support/thorough.js'
 
 const { THREAD } = process.env
-const thread = THREAD ? THREAD === '1' : sized(true, false)
+const thread = THREAD ? THREAD === '1' : sized(false, true)
 
 describe(`the cluster tests run with thread: ${thread}`, () => {
   it('in a TestCluster', () =>

@@ -7,6 +7,7 @@ import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { until } from '../../support/conditions.js'
 import { ProxiedCluster, patient } from '../../support/proxied-cluster.js'
 import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { onOwnThread } from '../../support/thread-mode.js'
 
 const ids = ['a', 'b', 'c']
 const groups = [0, 1, 2]
@@ -17,7 +18,7 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
   it('is upgraded under load, lets a node go back, and serves clients of both builds throughout', async function () {
     const old = await releasedBuild(this, releaseCommits[lastRelease])
     const upgrade = async (cluster: ProxiedCluster) => {
-      await Promise.all(ids.map((id) => cluster.start(id, old)))
+      await Promise.all(ids.map((id) => cluster.start(id, old, onOwnThread)))
       const oldClient = await cluster.openClient(security, old)
       const newClient = await cluster.openClient(security, currentBuild)
       const shared = new SharedState()
@@ -45,7 +46,7 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
           await newClient.cluster.checkStop(id, { wait: true, ...patient })
           await cluster.stop(id)
           if (id === 'a') expect(await newClient.cluster.checkStop('b')).to.include({ isSafe: false })
-          const upgraded = await cluster.start(id, build)
+          const upgraded = await cluster.start(id, build, onOwnThread)
           await upgraded.ready(patient)
           for (const group of groups) await oldClient.cluster.transfer(group, id, patient)
           await expectService()

@@ -12,7 +12,7 @@ import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { makeNextRelease, type Release } from '../../support/releases.js'
+import { type Release, useNextRelease } from '../../support/releases.js'
 
 const thisRelease: Release = { openNode, tcp }
 const tuning = { electionTimeoutMs: 500, heartbeatIntervalMs: 100 }
@@ -136,9 +136,10 @@ function countUp(client: Node): { readonly counts: readonly number[]; readonly s
 const codeOf = (error: unknown) => (error as QuorateError | undefined)?.code
 
 describe('an upgrade to a future release', () => {
+  const next = useNextRelease()
+
   it('loses nothing and stops no replica under load, and writes new entry types only after the last node', async () => {
     await withMixedCluster(async (cluster, directory) => {
-      const next = await makeNextRelease(join(directory, 'next'))
       const client = await cluster.openClient(thisRelease)
       try {
         const load = countUp(client)
@@ -152,10 +153,10 @@ describe('an upgrade to a future release', () => {
           // Its entries go to those that are not upgraded yet.
           await node.cluster.transfer(1, id, { timeoutMs: 20_000 })
           await more()
-          expect(next.newEntries(), `after the upgrade of ${id}`).to.equal(0)
+          expect(next.newEntries, `after the upgrade of ${id}`).to.equal(0)
         }
         await cluster.restart('n3', next)
-        await until(() => next.newEntries() > 100)
+        await until(() => next.newEntries > 100)
         await load.stop()
         await cluster.settle()
         expect(cluster.failures).to.deep.equal([])
@@ -169,6 +170,7 @@ describe('an upgrade to a future release', () => {
         )
         const joining = thisRelease.openNode({
           location: join(directory, 'n4'),
+          thread: false,
           transport: tcp({ listen: '127.0.0.1:0' }),
           seeds: cluster.addresses,
         })
@@ -183,8 +185,7 @@ describe('an upgrade to a future release', () => {
   })
 
   it('a node that is downgraded too late reports it, keeps its data intact, and serves after a new upgrade', async () => {
-    await withMixedCluster(async (cluster, directory) => {
-      const next = await makeNextRelease(join(directory, 'next'))
+    await withMixedCluster(async (cluster) => {
       await (await cluster.restart('n1', next)).kv.put('a', '1')
       await cluster.announced('n1', protocol.latest + 1)
       // While the others support only this release's version, there is a way back.
@@ -196,7 +197,7 @@ describe('an upgrade to a future release', () => {
       for (const id of ['n2', 'n3']) await (await cluster.restart(id, next)).kv.put('a', '4')
       await until(async () => {
         await cluster.nodes.get('n2')!.kv.put('a', '5')
-        return next.newEntries() > 0
+        return next.newEntries > 0
       }, 'a log entry of the next release')
       expect(cluster.failures).to.deep.equal([])
       const back = await cluster.start('n1', thisRelease)
@@ -209,9 +210,9 @@ describe('an upgrade to a future release', () => {
   })
 
   it('a release that writes a new entry type too early stops older replicas, and corrupts nothing', async () => {
-    await withMixedCluster(async (cluster, directory) => {
-      const hasty = await makeNextRelease(join(directory, 'hasty'), 1)
-      const node = await cluster.restart('n1', hasty)
+    await withMixedCluster(async (cluster) => {
+      next.writesFrom = 1
+      const node = await cluster.restart('n1', next)
       await until(() => node.status().state === 'member')
       await node.cluster.transfer(1, 'n1', { timeoutMs: 20_000 })
       await node.kv.put('a', '1')
@@ -220,7 +221,7 @@ describe('an upgrade to a future release', () => {
       for (const id of others) await cluster.stop(id)
       expect(new Set(cluster.failures.map(codeOf))).to.deep.equal(new Set(['WRONG_PROTOCOL']))
       cluster.failures.length = 0
-      await Promise.all(others.map((id) => cluster.start(id, hasty)))
+      await Promise.all(others.map((id) => cluster.start(id, next)))
       expect(String((await node.kv.get('a'))?.value)).to.equal('1')
       await cluster.settle()
       expect(cluster.failures).to.deep.equal([])

@@ -8,6 +8,7 @@ import { tcp } from '../../../src/transport/tcp.js'
 import { shell } from '../../command/support.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
+import { sized } from '../../support/thorough.js'
 import { collect, failureOf, text } from '../transactions/support.js'
 
 const secret = 'nodes'.padEnd(32, '.')
@@ -34,7 +35,7 @@ describe('a snapshot', () => {
 
   before(async () => {
     const transport = (listen: string) => tcp({ listen, secret, clients: [rule] })
-    cluster = await TestCluster.open(3, { transport, node: { thread: true } })
+    cluster = await TestCluster.open(3, { transport })
     client = await cluster.openClient({ transport: tcp({ secret: rule.secret }) })
     local = await openLocal({ location: join(cluster.directory, 'local') })
     const memory = await openMemory()
@@ -156,7 +157,7 @@ describe('a snapshot', () => {
         })
         const snapshots = []
         try {
-          while (snapshots.length < 10) snapshots.push(await kv.snapshot({ prefix, withCursor: true }))
+          while (snapshots.length < sized(4, 10)) snapshots.push(await kv.snapshot({ prefix, withCursor: true }))
         } finally {
           isRunning = false
           await Promise.all(transfers)

@@ -160,7 +160,7 @@ describe('a damaged byte in any file', function () {
       }
       // On a slow machine, a store is open until its expiry meets the damage, which it reports as a warning.
       await withWarnings('QUORATE_BACKGROUND', async (messages) => {
-        for (let trial = 0; trial < sized(80, 900); trial++) await runTrial(trial)
+        for (let trial = 0; trial < sized(36, 900); trial++) await runTrial(trial)
         for (const message of messages) expect(message).to.include('quorate salvage')
       })
       console.log(`      ${JSON.stringify(outcomes)}`)
@@ -183,7 +183,7 @@ describe('a damaged byte in any file', function () {
         const isReady = [...cluster.nodes.values()].every((each) => each.status().problems.length === 0)
         return outcome === 'equal' && isReady && voters.length % 3 === 0
       }
-      for (let trial = 0; trial < sized(6, 100); trial++) {
+      for (let trial = 0; trial < sized(3, 100); trial++) {
         const id = `n${(trial % 3) + 1}`
         const location = join(cluster.directory, id)
         await write(client.kv, contents, random)

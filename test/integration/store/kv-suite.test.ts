@@ -9,6 +9,9 @@ import { defaultLimits } from '../../../src/kv/limits.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster } from '../../support/cluster.js'
+import { thorough } from '../../support/thorough.js'
+
+const titlesOverTcp = new Set<string>()
 
 describe('three nodes over TCP', () => {
   let cluster: TestCluster
@@ -26,7 +29,10 @@ describe('three nodes over TCP', () => {
 
   kvSuite({
     describe,
-    it,
+    it: (title, test) => {
+      titlesOverTcp.add(title)
+      it(title, test)
+    },
     name: 'a member on a thread of its own, and a client, over TCP',
     manifest: { manyClients: true, cut: false, boundedHistory: true, store: true },
     create: () => ({
@@ -54,7 +60,8 @@ describe('three nodes over an in-memory network', () => {
 
   kvSuite({
     describe,
-    it,
+    // CI runs only the tests that need a cut, because the others have run over TCP.
+    it: (title, test) => it(thorough(title, titlesOverTcp.has(title)), test),
     name: 'a client that can be cut off',
     manifest: { manyClients: true, cut: true, store: true },
     create: () => ({

@@ -11,6 +11,7 @@ import { openLocal, openNode, type Store } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 
 const value = randomBytes(10_000)
 
@@ -26,7 +27,7 @@ const kinds = [
     kind: 'a member',
     database: 'state',
     open: (location: string) =>
-      openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true }),
+      openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true, ...usualThreadMode }),
   },
 ]
 

@@ -8,6 +8,7 @@ import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 import type { ClusterLab } from '../../labs/support/cluster-lab.js'
 import { scenario } from '../../labs/support/cluster-scenario.js'
+import { sized } from '../../support/thorough.js'
 
 const text = (entry: KeyValue | undefined) => (entry === undefined ? undefined : Buffer.from(entry.value).toString())
 const keys = ['{bank}a', '{bank}b', '{bank}c', '{bank}d']
@@ -38,7 +39,7 @@ async function underFaults(
 }
 
 describe('transactions under faults', () => {
-  for (const unreliable of [false, true]) {
+  for (const unreliable of sized([true], [false, true])) {
     const network = unreliable ? 'a network that loses frames' : 'a reliable network'
     scenario(
       `K3: each increment applies once despite partitions and power failures, ${network}`,

@@ -11,6 +11,7 @@ import { ModelKV } from '../../../src/testing/index.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
+import { sized } from '../../support/thorough.js'
 import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, gate, text } from './support.js'
 
@@ -122,7 +123,7 @@ describe('transaction', () => {
             )
           }),
         )
-        await fc.assert(property, { numRuns: 30 })
+        await fc.assert(property, { numRuns: sized(12, 30) })
       })
 
       /** Runs `read`, has `interfere` happen once after it, then optionally writes. Resolves to the number of runs. */

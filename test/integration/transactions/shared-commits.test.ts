@@ -7,6 +7,7 @@ import type { KeyValue, Store, Transaction } from '../../../src/index.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { type SimulatedCluster, withSimulatedCluster } from '../../cluster/check/support.js'
+import { sized } from '../../support/thorough.js'
 import { failureOf, gate, text } from './support.js'
 
 const numberOf = (entry?: KeyValue) => (entry ? Number(text(entry.value)) : 0)
@@ -264,7 +265,8 @@ describe('contending calls of one process', () => {
     it(`take turns with the ${call} calls of other processes, even of one with a single caller`, () =>
       withClient(async ({ cluster }) => {
         const { runtime } = cluster
-        const untilMs = runtime.nowMs() + 3000
+        const durationMs = sized(1500, 3000)
+        const untilMs = runtime.nowMs() + durationMs
         let [calls, longestMs] = [0, 0]
         const loop = async (kv: Store) => {
           for (let startMs = runtime.nowMs(); startMs < untilMs; startMs = runtime.nowMs(), calls++) {
@@ -274,7 +276,7 @@ describe('contending calls of one process', () => {
         }
         await Promise.all([16, 16, 1].map((callers, at) => many(callers, () => loop(cluster.node('abc'[at]!).kv))))
         expect(numberOf(await cluster.node('a').kv.get('hot'))).to.equal(calls)
-        expect(calls).to.be.above(1000)
+        expect(calls).to.be.above(durationMs / 3)
         expect(longestMs).to.be.below(1000)
       }))
 

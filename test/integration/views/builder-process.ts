@@ -1,6 +1,6 @@
 /** A process that dies in the middle of an index build. */
-import { openNode } from '../../../src/index.js'
-import { tcp } from '../../../src/transport/tcp.js'
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 
 const { kv } = await openNode({ role: 'client', seeds: [process.argv[2]!], transport: tcp() })
 await kv

@@ -6,6 +6,7 @@ import { z } from 'zod'
 import type { StandardSchema, Store, View } from '../../../src/index.js'
 import { openMemory } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
+import { sized } from '../../support/thorough.js'
 import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, outcomeOf } from './support.js'
 
@@ -109,7 +110,7 @@ describe('a schema', () => {
             expect(await read(view)).to.deep.equal({ ...expected, name: 'from the input' })
           }
         }),
-        { numRuns: 60 },
+        { numRuns: sized(20, 60) },
       ))
 
     test(`of ${library} converts once in withInput, even if it is random`, async () => {

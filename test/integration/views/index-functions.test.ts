@@ -1,6 +1,7 @@
 /** What index functions receive and may return, and how often they and the codec run. */
 import { expect } from 'chai'
 import { openMemory } from '../../../src/testing/index.js'
+import { sized } from '../../support/thorough.js'
 import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 
@@ -56,7 +57,7 @@ describe('an index function', () => {
 describe('the work of an index', () => {
   const entries = 1200
 
-  for (const records of [1, 6, 120])
+  for (const records of sized([1, 120], [1, 6, 120]))
     it(`is proportional to its entries if they are spread over ${records} records`, async () => {
       await using store = await openMemory()
       let decodedKeys = 0

@@ -5,6 +5,7 @@ import { type QuorateError, type Store, UniqueIndexError, type View } from '../.
 import { ModelKV } from '../../../src/testing/index.js'
 import { simulate } from '../../queue/support/simulation.js'
 import { fc } from '../../support/fast-check.js'
+import { sized } from '../../support/thorough.js'
 import { collect, failureOf, gate, keysOf, storedEntries, useStores } from './support.js'
 
 interface User {
@@ -120,7 +121,7 @@ describe('indexes', () => {
     })
     // Keep the revisions of the two shards apart, so that none are equal by chance.
     await Promise.all(Array.from({ length: 3000 }, () => stores.local.put('{1}', '')))
-    await fc.assert(property, { numRuns: 20 })
+    await fc.assert(property, { numRuns: sized(10, 20) })
   })
 
   it('return the revision of the written key, when the entries are in other groups', async () => {
@@ -207,7 +208,7 @@ describe('indexes', () => {
       expect(seen).to.deep.equal(await keysOf(users.indexes.city.scan(options)))
       await checkIndexes(stores.local, stores.prefix)
     })
-    await fc.assert(property, { numRuns: 80 })
+    await fc.assert(property, { numRuns: sized(30, 80) })
   })
 
   it('make a transaction run again if another one adds an entry to what it has looked up', async () => {

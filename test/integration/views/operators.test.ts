@@ -7,6 +7,7 @@ import { httpOf } from '../../status/support/views.js'
 import { exitOf, forkChild } from '../../support/child.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 import { outcomeOf, storedEntries } from './support.js'
 
 function withNode(
@@ -14,7 +15,7 @@ function withNode(
 ) {
   return withTempDirectory(async (location) => {
     const transport = tcp({ listen: '127.0.0.1:0' })
-    await using node = await openNode({ location, transport, bootstrap: true })
+    await using node = await openNode({ location, transport, bootstrap: true, ...usualThreadMode })
     await node.ready()
     const seed = transport.address
     await run(node, (words = '') => shell(location, `quorate indexes ${words} --seeds ${seed}`), seed)

@@ -1,13 +1,14 @@
 /**
- * Two releases of an application on real nodes, in random orders of builds, failures, rollbacks, clears, imports and
- * writes. The second release adds a unique index, whose state a model predicts.
+ * Two releases of an application on whole nodes in simulated time, in random orders of builds, failures, rollbacks,
+ * clears, imports and writes. The second release adds a unique index, whose state a model predicts.
  */
 import { expect } from 'chai'
 import { z } from 'zod'
 import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
+import { withSimulatedCluster } from '../../cluster/check/support.js'
 import { fc } from '../../support/fast-check.js'
-import { ProxiedCluster } from '../../support/proxied-cluster.js'
+import { sized } from '../../support/thorough.js'
 import { collect, keysOf, outcomeOf } from './support.js'
 
 const User = z.looseObject({ email: z.number(), handle: z.number(), plan: z.string().default('free') })
@@ -186,31 +187,34 @@ class Application {
 
 describe('two releases of an application', () => {
   it('agree with a model through builds, failures and rollbacks', () =>
-    ProxiedCluster.run([...'abc'], async (cluster) => {
-      await Promise.all([...'abc'].map((id) => cluster.start(id)))
-      const client = await cluster.openClient()
-      const states = new Set<string>()
-      let runs = 0
-      const steps = fc.array(fc.tuple(action, write), { minLength: 16, maxLength: 16 })
-      const property = fc.asyncProperty(steps, async (all) => {
-        const application = new Application(client.kv, `users ${runs++}/`)
-        for (const [name, change] of all) {
-          await application.run(name, change)
-          await application.check()
-          states.add(application.state)
-        }
-      })
-      const by = (release: 0 | 1, key: string, email: number) => ({ key, user: { email, handle: 0 }, release })
-      const tour: [string, Write][] = [
-        ['write', by(1, 'a', 0)],
-        ['write', by(0, 'b', 1)],
-        ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
-          (name): [string, Write] => [name, by(1, 'a', 0)],
-        ),
-        ['write', by(0, 'a', 0)],
-        ['write', by(1, 'b', 1)],
-      ]
-      await fc.assert(property, { numRuns: 20, endOnFailure: true, examples: [[tour]] })
-      expect(states).to.have.length(6)
-    }))
+    withSimulatedCluster(
+      'abc',
+      async (cluster) => {
+        const client = await cluster.openClient()
+        const states = new Set<string>()
+        let runs = 0
+        const steps = fc.array(fc.tuple(action, write), { minLength: 16, maxLength: 16 })
+        const property = fc.asyncProperty(steps, async (all) => {
+          const application = new Application(client.kv, `users ${runs++}/`)
+          for (const [name, change] of all) {
+            await application.run(name, change)
+            await application.check()
+            states.add(application.state)
+          }
+        })
+        const by = (release: 0 | 1, key: string, email: number) => ({ key, user: { email, handle: 0 }, release })
+        const tour: [string, Write][] = [
+          ['write', by(1, 'a', 0)],
+          ['write', by(0, 'b', 1)],
+          ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
+            (name): [string, Write] => [name, by(1, 'a', 0)],
+          ),
+          ['write', by(0, 'a', 0)],
+          ['write', by(1, 'b', 1)],
+        ]
+        await fc.assert(property, { numRuns: sized(6, 20), endOnFailure: true, examples: [[tour]] })
+        expect(states).to.have.length(6)
+      },
+      { groups: 2 },
+    ))
 })

@@ -4,6 +4,7 @@ import type { View } from '../../../src/index.js'
 import { withSimulatedCluster } from '../../cluster/check/support.js'
 import { simulate } from '../../queue/support/simulation.js'
 import { fc } from '../../support/fast-check.js'
+import { sized } from '../../support/thorough.js'
 import { collect, outcomeOf, storedEntries } from './support.js'
 
 const calls: Record<string, (view: View<number>, at: number) => Promise<unknown>> = {
@@ -31,7 +32,7 @@ describe('concurrent writes of one key through an indexed view', () => {
             return [results, (await collect(viewOf().scan())).map(withoutRevision)]
           }
           const name = fc.constantFrom('put', 'put', 'delete', ...Object.keys(calls))
-          for (const names of fc.sample(fc.array(name, { minLength: 2, maxLength: 12 }), 40))
+          for (const names of fc.sample(fc.array(name, { minLength: 2, maxLength: 12 }), sized(12, 40)))
             expect(await outcomeIn(() => indexed(kv.view('indexed/')), names), `${names}`).to.deep.equal(
               await outcomeIn(() => kv.view('plain/'), names),
             )

@@ -25,6 +25,7 @@ import { CrashBudget, crashAfter } from '../../engine/support/crashing-database.
 import { DiskGate, ticks } from '../../engine/support/engine-fixture.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 
 /** Counts the writes of a database, holds them back, or makes them fail. */
 class Disk {
@@ -393,7 +394,7 @@ describe('the directory of a local store', () => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'damage')
       const outcomes: Record<string, number> = {}
-      for (let attempt = 0; attempt < 30; attempt++) {
+      for (let attempt = 0; attempt < sized(12, 30); attempt++) {
         const location = join(directory, `${attempt}`)
         await cp(whole, location, { recursive: true })
         // LevelDB does not check the tables that it reads: a wrong bit there may pass, or end the process

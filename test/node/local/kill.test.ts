@@ -5,17 +5,18 @@ import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { exitOf, forkChild } from '../../support/child.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
+import { sized } from '../../support/thorough.js'
 
 const program = fileURLToPath(new URL('./writer-program.js', import.meta.url))
 
 describe('a local store in a process that is killed', () => {
-  it('reopens without losing an acknowledged write, ten times in a row', () =>
+  it('reopens without losing an acknowledged write, several times in a row', () =>
     withTempDirectory(async (location) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'kill')
       const acknowledged = new Set<number>()
       let next = 0
-      for (let round = 0; round < 10; round++) {
+      for (let round = 0; round < sized(3, 10); round++) {
         const enough = random.integer(1, 400)
         const child = forkChild(program, [location, String(next)])
         let count = 0

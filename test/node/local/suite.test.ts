@@ -9,9 +9,10 @@ import { defaultLimits } from '../../../src/kv/limits.js'
 import { createLocks } from '../../../src/lock/index.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { thorough } from '../../support/thorough.js'
 
 for (const shards of [1, 64]) {
-  describe(`a local store of ${shards} shards`, () => {
+  describe(thorough(`a local store of ${shards} shards`, shards === 1), () => {
     let store: LocalStore
     let done: () => void
     let removed: Promise<void>

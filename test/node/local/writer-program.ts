@@ -2,7 +2,7 @@
  * A child process that writes to a local store as fast as it can and prints each acknowledged write, until it is
  * killed.
  */
-import { openLocal } from '../../../src/index.js'
+import { openLocal } from 'quorate'
 
 const [location, first] = process.argv.slice(2) as [string, string]
 const { kv } = await openLocal({ location })

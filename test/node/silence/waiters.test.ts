@@ -198,9 +198,14 @@ const isolation = (seconds: number): Fault => ({
   },
 })
 
-/** Runs a scenario on a member with replicas, on a member without, and on a client. */
-async function onEachKindOfNode(scenario: (scene: Omit<Scene, 'fail'>, address: string) => Promise<void>) {
-  for (const kind of ['follower', 'drained', 'client'])
+/** A member with replicas, a member without, and a client. */
+const allKinds = ['follower', 'drained', 'client']
+
+async function onEachKindOfNode(
+  scenario: (scene: Omit<Scene, 'fail'>, address: string) => Promise<void>,
+  kinds = allKinds,
+) {
+  for (const kind of kinds)
     await SilentCluster.run(firstSeed, async (cluster) => {
       const address = kind === 'follower' ? cluster.followers[0]! : kind
       const node = cluster.nodes.get(address) ?? (await cluster.openClient(address))
@@ -209,7 +214,7 @@ async function onEachKindOfNode(scenario: (scene: Omit<Scene, 'fail'>, address: 
     }).finally(() => seams.remove())
 }
 
-function itContinues(activity: Activity, { title, limitMs, start }: Fault): void {
+function itContinues(activity: Activity, { title, limitMs, start }: Fault, kinds = allKinds): void {
   it(`continues within ${limitMs} ms ${title}`, () =>
     onEachKindOfNode(async (scene, address) => {
       const { runtime } = scene.cluster
@@ -220,14 +225,16 @@ function itContinues(activity: Activity, { title, limitMs, start }: Fault): void
       await activity({ ...scene, fail })
       const endMs = runtime.nowMs()
       expect(endMs - (await fromMs!), `on ${address}`).to.be.at.most(limitMs)
-    }))
+    }, kinds))
 }
 
 describe('silent network faults', () => {
   const isolations = sized([16], [2, 5, 10, 16, 32, 300]).map(isolation)
-  for (const [name, activity] of Object.entries(activities))
+  for (const [row, [name, activity]] of Object.entries(activities).entries())
     describe(name, () => {
-      for (const fault of [silentLeader, brokenLink, ...isolations]) itContinues(activity, fault)
+      // The kinds rotate, so that even the small campaign has each activity and each fault on each kind of node.
+      for (const [column, fault] of [silentLeader, brokenLink, ...isolations].entries())
+        itContinues(activity, fault, sized([allKinds[(row + column) % allKinds.length]!], allKinds))
     })
 
   describe('the renewal of a lease', () => {
@@ -239,7 +246,7 @@ describe('silent network faults', () => {
   })
 
   describe('a lock waiter whose session expires many times', () => {
-    itContinues(activities['a lock waiter']!, isolation(300))
+    itContinues(activities['a lock waiter']!, isolation(300), sized(['client'], allKinds))
   })
 
   describe('the recovery of a transaction whose client is silent too', () => {

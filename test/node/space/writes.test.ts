@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { NoSpaceError } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { failureOf } from '../../support/conditions.js'
+import { sized } from '../../support/thorough.js'
 import { Free, mebibyte, members, outcomeOf, SpaceCluster } from './support.js'
 
 const times = <Result>(count: number, call: (at: number) => Promise<Result>) =>
@@ -235,7 +236,7 @@ describe('a cluster whose disks are full', () => {
       expect((await put).version).to.equal(1)
     }))
 
-  for (const seed of [1, 2, 3])
+  for (const seed of sized([1], [1, 2, 3]))
     it(`never applies a refused write, although requests are lost, repeated and delayed (seed ${seed})`, () =>
       SpaceCluster.run(
         async (cluster) => {

@@ -1,6 +1,6 @@
 /** A transport module for tests. It is `tcp()`, and makes the thread that has loaded it do what a test broadcasts. */
 import { BroadcastChannel, isMainThread } from 'node:worker_threads'
-import { type TcpOptions, tcp } from '../../../src/transport/tcp.js'
+import { type TcpOptions, tcp } from 'quorate/transport/tcp'
 
 export interface ControlledOptions extends TcpOptions {
   /** The name of a BroadcastChannel. */

@@ -10,8 +10,9 @@ import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { sized } from '../../support/thorough.js'
 
-const source = new URL('../../../src/', import.meta.url)
+const source = new URL('../../../bundle/', import.meta.url)
 
 const imports = (base = source) => `
   import { openNode } from '${base}index.js'
@@ -123,16 +124,16 @@ describe('a program with a member on its own thread', () => {
 
   it('runs in the calling thread, and warns why, if the file of a thread is missing as in a bundle', () =>
     withTempDirectory(async (directory) => {
-      cpSync(source, join(directory, 'src'), { recursive: true, filter: (path) => !/\.(?:map|ts)$/.test(path) })
+      cpSync(source, join(directory, 'copy'), { recursive: true, filter: (path) => !/\.(?:map|c?ts|cjs)$/.test(path) })
       symlinkSync(fileURLToPath(new URL('../../node_modules', source)), join(directory, 'node_modules'))
       writeFileSync(join(directory, 'package.json'), '{ "type": "module" }')
       // The copy has no binary of its own, which would cause another warning.
       const program = `process.env.QUORATE_LEVELDB = 'stock'
-        ${imports(pathToFileURL(join(directory, 'src/')))}
+        ${imports(pathToFileURL(join(directory, 'copy/')))}
         process.on('warning', ({ code, message }) => console.log(code, message))
         console.log(await use({ logger: { info() {}, warn: console.log, error: console.log } }))`
       for (const file of ['engine/storage/log/log-thread-main.js', 'node/thread/engine-main.js']) {
-        for (const path of [join('src', file), 'data']) rmSync(join(directory, path), { recursive: true, force: true })
+        for (const path of [join('copy', file), 'data']) rmSync(join(directory, path), { recursive: true, force: true })
         const [warning, logged, thread] = (await runText(directory, program, ['--no-warnings'])).split('\n')
         expect(thread).to.equal('false')
         expect(warning).to.match(/^QUORATE_THREAD /)
@@ -144,7 +145,7 @@ describe('a program with a member on its own thread', () => {
 
 describe('an application that hangs', () => {
   it('loses its locks and leases, while its nodes keep serving', async () => {
-    const cluster = await TestCluster.open(3, { node: { thread: true, locks: { session: { ttlMs: 2000 } } } })
+    const cluster = await TestCluster.open(sized(2, 3), { node: { thread: true, locks: { session: { ttlMs: 2000 } } } })
     try {
       const nodes = [...cluster.nodes.values()]
       const { kv } = nodes[0]!
@@ -158,11 +159,11 @@ describe('an application that hangs', () => {
         const { nodes } = await client.clusterStatus({ timeoutMs: 30_000 })
         console.log(JSON.stringify({ token: Number(token), states: nodes.map(({ status }) => status?.state) }))
         await client.close()`
-      // All three nodes belong to this process, whose event loop is blocked until the other process has ended.
+      // All nodes belong to this process, whose event loop is blocked until the other process has ended.
       const output = execFileSync(process.execPath, ['--input-type=module', '-e', other], { timeout: 90_000 })
       const { token, states } = JSON.parse(String(output))
       expect(token).to.be.above(Number(lock.token))
-      expect(states).to.deep.equal(['member', 'member', 'member'])
+      expect(states).to.deep.equal(nodes.map(() => 'member'))
       await until(() => lock.signal.aborted && lease.signal.aborted, 'the holder has learned of its losses')
       expect(lock.signal.reason).to.be.instanceOf(LockLostError)
     } finally {

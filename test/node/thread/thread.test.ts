@@ -11,7 +11,6 @@ import { PassThrough } from 'node:stream'
 import { inspect } from 'node:util'
 import { BroadcastChannel } from 'node:worker_threads'
 import { expect } from 'chai'
-import { systemRuntime } from '../../../src/base/runtime.js'
 import {
   ClosedError,
   InvalidArgumentError,
@@ -24,10 +23,11 @@ import {
   type Transport,
   transportFromModule,
   UnavailableError,
-} from '../../../src/index.js'
+} from 'quorate'
+import { MemoryNetwork } from 'quorate/transport/memory'
+import { TcpCounters, TcpTransport, tcp } from 'quorate/transport/tcp'
+import { systemRuntime } from '../../../src/base/runtime.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
-import { MemoryNetwork } from '../../../src/transport/memory.js'
-import { TcpCounters, TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { httpOf, metricOf } from '../../status/support/views.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
