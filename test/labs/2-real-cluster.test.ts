@@ -9,6 +9,7 @@ import type { Node } from '../../src/index.js'
 import { MemoryNetwork, networkPresets } from '../../src/transport/memory.js'
 import { TestCluster } from '../support/cluster.js'
 import { newSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { quickTimers } from '../support/timers.js'
 import type { Lab } from './support/kv-helpers.js'
 import {
@@ -20,7 +21,6 @@ import {
   unreliableNetExactlyOnce,
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
-import { sized } from '../support/thorough.js'
 
 /** Runs a scenario on a cluster of its own. */
 async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => Promise<Result>): Promise<Result> {

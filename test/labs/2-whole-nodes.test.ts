@@ -3,6 +3,7 @@
  * time makes the scenarios with short deadlines and unknown outcomes exact.
  */
 import { expect } from 'chai'
+import { sized } from '../support/thorough.js'
 import { scenario } from './support/cluster-scenario.js'
 import {
   appendOneKey,
@@ -14,7 +15,6 @@ import {
   unreliableNetExactlyOnce,
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
-import { sized } from '../support/thorough.js'
 
 const reliable = { servers: 3, durationMs: sized(200, undefined) }
 const unreliable = { servers: 3, unreliable: true }

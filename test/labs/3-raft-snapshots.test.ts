@@ -5,8 +5,8 @@
 
 import { expect } from 'chai'
 import { seedRange } from '../support/seed.js'
-import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
 import { sized } from '../support/thorough.js'
+import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
 
 const seeds = sized(1, 3)
 

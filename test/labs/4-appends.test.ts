@@ -8,12 +8,7 @@
  */
 
 import { scenario } from './support/cluster-scenario.js'
-import {
-  appends,
-  type GenericOptions,
-  onePartition,
-  speed,
-} from './support/cluster-scenarios.js'
+import { appends, type GenericOptions, onePartition, speed } from './support/cluster-scenarios.js'
 import { append } from './support/kv-helpers.js'
 import { appendOneKey } from './support/kv-scenarios.js'
 

@@ -94,7 +94,11 @@ describe('lab 4C: replicated key/value service with snapshots', () => {
     { servers: 3, maxRaftState: 1000 },
     snapshotTransfer,
   )
-  scenario('4C SnapshotSize4C, 4B 2024 TestSnapshotSize4B: snapshots have a reasonable size', { servers: 3, maxRaftState: 1000 }, snapshotSize)
+  scenario(
+    '4C SnapshotSize4C, 4B 2024 TestSnapshotSize4B: snapshots have a reasonable size',
+    { servers: 3, maxRaftState: 1000 },
+    snapshotSize,
+  )
   scenario('4C Speed4C: sequential puts', { servers: 3, maxRaftState: 1000 }, (lab) => speed(lab, increase))
   generic('4C', { name: 'SnapshotRecover4C: restarts, one client', clerks: 1, crash: true })
   generic('4C', { name: 'SnapshotRecoverManyClients4C: restarts, many clients', clerks: 20, crash: true })

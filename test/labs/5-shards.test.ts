@@ -7,10 +7,10 @@
  * whole history is checked.
  */
 import { expect } from 'chai'
+import { sized } from '../support/thorough.js'
 import { checkPutCounts, onePut, type PutCounts, read, text, withClients } from './support/kv-helpers.js'
 import { keys, type ShardLab, shardOfKey } from './support/shard-lab.js'
 import { shardScenario as scenario } from './support/shard-scenario.js'
-import { sized } from '../support/thorough.js'
 
 /** The time after which state has been flushed to disk. */
 const flushedAfterMs = 1000

@@ -2,8 +2,8 @@
 import { expect } from 'chai'
 import { createFence, type LockHandle, type Locks } from '../../src/lock/index.js'
 import { burst, countOperations } from '../support/store-operations.js'
-import { rejection, World } from './support/world.js'
 import { sized } from '../support/thorough.js'
+import { rejection, World } from './support/world.js'
 
 const calls = 200
 const nothing = () => {}

@@ -10,7 +10,8 @@ import { threadModes } from '../support/thread-mode.js'
 for (const thread of threadModes)
   describe(`locks on a cluster of three nodes with thread: ${thread}`, () => {
     // Each restart of a member with a thread loads the engine again, and the next test covers that mode.
-    const failover = "hazard l5: a lock survives the loss of its group's leader, and the next holder gets a greater token"
+    const failover =
+      "hazard l5: a lock survives the loss of its group's leader, and the next holder gets a greater token"
     it(thorough(failover, thread), () =>
       withCluster(
         3,
@@ -40,7 +41,8 @@ for (const thread of threadModes)
         },
         {},
         { thread },
-      ))
+      ),
+    )
 
     it('excludes the callers of all members from each other, and passes on when a member closes', () =>
       withCluster(

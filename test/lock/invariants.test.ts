@@ -241,7 +241,9 @@ describe('lock invariants L1 to L6 under faults', () => {
     expect(total.takeovers).to.be.greaterThan(20 * share)
     expect(total.lost).to.be.greaterThan(50 * share)
     expect(total.timeouts).to.be.greaterThan(100 * share)
-    expect(total.staleWritesRefused, 'without the fence these writes would have been accepted').to.be.greaterThan(5 * share)
+    expect(total.staleWritesRefused, 'without the fence these writes would have been accepted').to.be.greaterThan(
+      5 * share,
+    )
   })
 
   it('are checked by a deterministic simulation', async () => {

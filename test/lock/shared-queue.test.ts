@@ -8,8 +8,8 @@ import { KnownQueue } from '../../src/lock/known-queue.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { burst, countOperations } from '../support/store-operations.js'
-import { World, type WorldClient } from './support/world.js'
 import { sized } from '../support/thorough.js'
+import { World, type WorldClient } from './support/world.js'
 
 /** Returns the open watches of a client. */
 function trackWatches({ kv }: WorldClient): Set<Watch> {

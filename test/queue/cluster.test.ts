@@ -10,8 +10,8 @@ import { QueueCounter } from '../../src/status/queues.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { all } from './support/simulation.js'
 import { sized } from '../support/thorough.js'
+import { all } from './support/simulation.js'
 
 describe('a queue in a cluster', () => {
   it('adds, runs and cancels the jobs of one group while another has no majority', () =>

@@ -3,8 +3,8 @@
  * in sim/core is more thorough.
  */
 import { seedRange } from '../support/seed.js'
-import { storm } from './support/storm.js'
 import { sized } from '../support/thorough.js'
+import { storm } from './support/storm.js'
 
 describe('raft under random faults', () => {
   it('preserves every safety invariant and recovers', () => {

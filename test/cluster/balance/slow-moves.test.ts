@@ -30,35 +30,41 @@ describe('a shard move on slow machines', () => {
     [1, 3],
     [0.25, 2],
   ] as const)
-    scenario(thorough(`sends values of ${valueMib} MiB once over links of ${speed} MiB/s, without elections`, speed === 1), async (lab) => {
-      const { cluster, check } = await prepare(lab, 2, valueMib * mib)
-      const { sentBytes, terms } = lab
-      lab.linkBytesPerSecond = speed * mib
-      // Each value travels to the target's leader, and then to its two followers at once.
-      await cluster.moveShard(0, 2, { timeoutMs: (4000 * valueMib) / speed + 4000 })
-      expect((lab.sentBytes - sentBytes) / mib).to.be.below(6.5 * valueMib)
-      expect(lab.terms).to.equal(terms)
-      expect((await cluster.moves()).at(-1)!.heldMs).to.be.below(200)
-      await check()
-    })
+    scenario(
+      thorough(`sends values of ${valueMib} MiB once over links of ${speed} MiB/s, without elections`, speed === 1),
+      async (lab) => {
+        const { cluster, check } = await prepare(lab, 2, valueMib * mib)
+        const { sentBytes, terms } = lab
+        lab.linkBytesPerSecond = speed * mib
+        // Each value travels to the target's leader, and then to its two followers at once.
+        await cluster.moveShard(0, 2, { timeoutMs: (4000 * valueMib) / speed + 4000 })
+        expect((lab.sentBytes - sentBytes) / mib).to.be.below(6.5 * valueMib)
+        expect(lab.terms).to.equal(terms)
+        expect((await cluster.moves()).at(-1)!.heldMs).to.be.below(200)
+        await check()
+      },
+    )
 
   for (const seconds of [1.5, 6])
-    scenario(thorough(`finishes under writes when the disks of both groups need ${seconds} s for a value`, seconds < 6), async (lab) => {
-      const cluster = await lab.controller()
-      await cluster.addGroup()
-      await lab.balanced(2)
-      const check = await lab.fill(2, 2 * mib)
-      const kv = await lab.createClient()
-      lab.diskBytesPerSecond = (2 * mib) / seconds
-      let isMoving = true
-      const write = async () => {
-        while (isMoving) await Promise.all([kv.put(keyOf(9), 'small', { timeoutMs: 30_000 }), lab.sleep(200)])
-      }
-      // The first two slow writes depose the leaders, and each restarts the copy.
-      const moving = cluster.moveShard(0, 2, { timeoutMs: 6000 * seconds + 8000 })
-      await Promise.all([write(), moving.finally(() => (isMoving = false))])
-      await check()
-    })
+    scenario(
+      thorough(`finishes under writes when the disks of both groups need ${seconds} s for a value`, seconds < 6),
+      async (lab) => {
+        const cluster = await lab.controller()
+        await cluster.addGroup()
+        await lab.balanced(2)
+        const check = await lab.fill(2, 2 * mib)
+        const kv = await lab.createClient()
+        lab.diskBytesPerSecond = (2 * mib) / seconds
+        let isMoving = true
+        const write = async () => {
+          while (isMoving) await Promise.all([kv.put(keyOf(9), 'small', { timeoutMs: 30_000 }), lab.sleep(200)])
+        }
+        // The first two slow writes depose the leaders, and each restarts the copy.
+        const moving = cluster.moveShard(0, 2, { timeoutMs: 6000 * seconds + 8000 })
+        await Promise.all([write(), moving.finally(() => (isMoving = false))])
+        await check()
+      },
+    )
 
   scenario('does not repeat a part whose write has deposed the leader of the target', async (lab) => {
     const { cluster } = await prepare(lab, 1, 2 * mib)

@@ -7,6 +7,7 @@ import { ConditionFailedError } from '../../../src/base/errors.js'
 import type { KV } from '../../../src/kv/kv.js'
 import { History } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { sized } from '../../support/thorough.js'
 import {
   append,
   checkGet,
@@ -18,7 +19,6 @@ import {
   read,
   withClients,
 } from './kv-helpers.js'
-import { sized } from '../../support/thorough.js'
 
 /** A lab for memory tests, which can report the memory in use after a garbage collection. */
 export interface MemoryLab extends Lab {

@@ -1,7 +1,7 @@
 /** Runs a lab scenario with several seeds. Every scenario is randomized, so a single passing run proves little. */
 import { seedRange } from '../../support/seed.js'
-import { RaftLab, type RaftLabOptions } from './raft-lab.js'
 import { sized } from '../../support/thorough.js'
+import { RaftLab, type RaftLabOptions } from './raft-lab.js'
 
 /**
  * Declares a test, under the lab's name for it, that runs the scenario with consecutive seeds: `seeds` in the thorough

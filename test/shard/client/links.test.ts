@@ -1,8 +1,8 @@
 /** A client with default options on broken and slow links, with whole nodes in simulated time. */
 import { expect } from 'chai'
 import type { Node } from '../../../src/index.js'
-import { withClient } from './uplink.js'
 import { sized } from '../../support/thorough.js'
+import { withClient } from './uplink.js'
 
 const leads = (node: Node) => node.status().groups.some(({ group, role }) => group === 1 && role === 'leader')
 const patient = { timeoutMs: 600_000 }

@@ -1,7 +1,7 @@
 /** A client that starts ten times as many calls as its link to the cluster can carry, in simulated time. */
 import { expect } from 'chai'
-import { type Scene, withClient } from './uplink.js'
 import { sized } from '../../support/thorough.js'
+import { type Scene, withClient } from './uplink.js'
 
 const value = Buffer.alloc(20_000)
 const timeoutMs = 10_000

@@ -11,8 +11,8 @@ import { nodeMutations } from '../../../sim/nodes/bugs/mutations.js'
 import { runNodeMutation } from '../../../sim/nodes/campaign.js'
 import { shrinkPlan } from '../../../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
-import { expectCaught } from '../support/recorded-seeds.js'
 import { sized } from '../../support/thorough.js'
+import { expectCaught } from '../support/recorded-seeds.js'
 
 const seeds = readBugSeeds()
 
