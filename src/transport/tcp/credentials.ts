@@ -170,11 +170,11 @@ class Secrets implements Credentials {
       throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in total, got ${all.length}`)
     const derivedBefore = previous === null ? undefined : previous.#derived
     const accept = ({ text, identity, label }: Secret): string => {
-      const bytes = this.#derived.get(text) ?? derivedBefore?.get(text) ?? scryptSync(text, 'quorate', keyBytes + 6)
+      const bytes = derivedBefore?.get(text) ?? scryptSync(text, 'quorate', keyBytes + 6)
       const name = bytes.toString('base64url', keyBytes)
-      if ((this.#accepted.get(name)?.identity ?? identity) !== identity)
+      if (this.#accepted.has(name))
         throw new InvalidArgumentError(
-          `Expected ${label} to be unique, but the same secret appears twice, apart from white space: generate one for each client`,
+          `Expected ${label} to be unique, but the same secret appears twice (white space around it does not count)`,
         )
       this.#derived.set(text, bytes)
       this.#accepted.set(name, { key: bytes.subarray(0, keyBytes), identity })

@@ -21,17 +21,16 @@ describe('tcp: secrets from files', () => {
     expect(await stranger.ask(server)).to.match(/^UNAUTHENTICATED: .*another secret/)
   })
 
-  it('keep their permissions, and are refused if different permissions differ only in white space', async () => {
+  it('keep their permissions', async () => {
     const guest = 'the secret of a guest, of 32 characters'
     const server = await open('a', { listen, secret: `${secret}\n`, clients: [{ secret: `${guest}\n` }] })
     const ask = async (own: string) => (await open('b', { secret: own })).ask(server)
     expect([await ask(guest), await ask(secret)]).to.deep.equal(['restricted', 'full'])
-    expect(() => tcp({ secret: `${secret}\n`, clients: [{ secret }] })).to.throw(InvalidArgumentError, 'appears twice')
   })
 
-  it('may be listed with and without the line end', async () => {
-    const server = await open('a', { listen, secret: [`${secret}\n`, secret] })
-    expect(await (await open('b', { secret })).ask(server)).to.equal('full')
+  it('are refused if one is listed with and without the line end', () => {
+    for (const options of [{ secret: `${secret}\n`, clients: [{ secret }] }, { secret: [`${secret}\n`, secret] }])
+      expect(() => tcp(options)).to.throw(InvalidArgumentError, 'appears twice')
   })
 
   it('may number 16 with a line end each', async () => {
