@@ -16,7 +16,7 @@ concurrency:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    # .ci/run alone may take 60 minutes.
+    # .ci/run takes about half an hour, and a shared runner can be twice as slow.
     timeout-minutes: 75
     # .ci/run installs Debian's packages as root, and some tests mount a file system.
     container:
