@@ -18,6 +18,6 @@ export function checkRunningCluster(map: ClusterMap): void {
     .map(({ id }) => id)
   throw new RefusedError(
     'WRONG_PROTOCOL',
-    `Incompatible release: cluster ${map.clusterId} is running at protocol version ${map.protocolVersion ?? firstProtocolVersion}, but this release needs version ${protocol.oldest}. Stop all its members, and then start them with this release. To avoid that stop, first upgrade these members to quorate ${oldestRelease} one at a time, or remove them if they are gone: ${older.join(', ')}`,
+    `Incompatible release: cluster ${map.clusterId} is running at protocol version ${map.protocolVersion ?? firstProtocolVersion}, but this release needs version ${protocol.oldest}. Stop all its members, and then start them with this release. To avoid that stop, run quorate ${oldestRelease} here for now, and upgrade these members to it one at a time, or remove them with its command if they are gone: ${older.join(', ')}`,
   )
 }

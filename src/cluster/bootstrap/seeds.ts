@@ -69,6 +69,15 @@ export function checkExpectedCluster(subject: string, found: string, expected: s
 }
 
 /**
+ * Ranks the errors of seeds by how much they explain. A seed that is down must not hide the refusal of another, and
+ * requests time out while a refused connection is dialled again.
+ */
+function weightOf(error: QuorateError): number {
+  if (error.code === 'TIMEOUT') return 0
+  return isTransient(error, { idempotent: false }) ? 1 : 2
+}
+
+/**
  * Returns the cluster map of the first seed that responds, skipping seeds that refuse or are not in the expected
  * cluster. Rejects with UnavailableError `TIMEOUT` if none responds in time, with the last refusal if all seeds
  * refuse permanently, and with RefusedError `WRONG_PROTOCOL` if the cluster is too old.
@@ -81,7 +90,7 @@ export async function describeCluster(
   expectedId?: string,
 ): Promise<ClusterMap> {
   const deadlineMs = runtime.nowMs() + timeoutMs
-  let failure: unknown
+  let failure: QuorateError | undefined
   while (runtime.nowMs() < deadlineMs) {
     let refusals = 0
     const map = await hedge(runtime, nextSeedMs, seeds, async (seed) => {
@@ -93,8 +102,7 @@ export async function describeCluster(
       } catch (error) {
         if (!(error instanceof QuorateError)) throw error
         if (!isTransient(error, { idempotent: false }) && ++refusals === seeds.length) throw error
-        // Requests time out while a refused connection is dialled again. Such a timeout must not hide the refusal.
-        if (failure === undefined || error.code !== 'TIMEOUT') failure = error
+        if (failure === undefined || weightOf(error) >= weightOf(failure)) failure = error
         return undefined
       }
     })
@@ -104,9 +112,9 @@ export async function describeCluster(
     }
     await pause(runtime, describePauseMs)
   }
-  const last = failure instanceof QuorateError ? `; last error: ${failure.message}` : ''
+  const last = failure === undefined ? '' : `; last error: ${failure.message}`
   // The requests may have arrived, and the return address may be what is wrong.
-  const isSilent = failure instanceof QuorateError && failure.code === 'TIMEOUT'
+  const isSilent = failure?.code === 'TIMEOUT'
   const returnAddressHint = isSilent ? ` (responses are sent to ${messenger.address})` : ''
   const idHint = expectedId === undefined ? '' : '. With `clusterId`, no node creates or restores a cluster'
   throw new UnavailableError(

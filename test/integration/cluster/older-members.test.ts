@@ -37,7 +37,7 @@ describe('a process of a release that is too old', () => {
     ProxiedCluster.run([...ids, 'd'], async (cluster) => {
       const [, b] = await startOlder(cluster)
       await cluster.stop('a')
-      const step = /Stop all its members, and then start them with this release.* to quorate 0\.4\.0 .*: a, b, c$/
+      const step = /Stop all its members, and then start them with this release.* run quorate 0\.4\.0 here .*: a, b, c$/
       for (const thread of [false, true]) {
         const error = await failureOf(start(cluster, 'a', currentBuild, { thread }))
         expect(error).to.be.instanceOf(RefusedError)
@@ -107,7 +107,7 @@ describe('a process of a release that is too old', () => {
       const [, b] = await Promise.all(['a', 'b'].map((id) => start(cluster, id, last)))
       const seeds = [cluster.addressOf('b')]
       // The members announce their new version in the background.
-      const namesOnlyC = (error: unknown) => /remove them if they are gone: c$/.test(String(error))
+      const namesOnlyC = (error: unknown) => /remove them with its command if they are gone: c$/.test(String(error))
       await until(async () => namesOnlyC(await failureOf(cluster.openClient({}, currentBuild, { seeds }))))
       await cluster.stop('a')
       expect(await failureOf(start(cluster, 'a', currentBuild))).to.satisfy(namesOnlyC)
