@@ -284,7 +284,7 @@ export const addresseeGroup = 0xffff
 const incarnationSeparator = '#'.charCodeAt(0)
 
 /** Returns the 32-bit FNV-1a hash of the id of a member's node. */
-function addresseeOf(member: MemberId | NodeId): number {
+export function addresseeOf(member: MemberId | NodeId): number {
   let hash = 0x811c9dc5
   for (let index = 0; index < member.length && member.charCodeAt(index) !== incarnationSeparator; index++)
     hash = Math.imul(hash ^ member.charCodeAt(index), 0x01000193)
@@ -323,7 +323,7 @@ function stampedHeadOf(addressee: number): Uint8Array {
   return head
 }
 
-function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
+export function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
   if (exchange === undefined) bundle.raw(encodeAddressee(addressee, []))
   else writeExchange(bundle.raw(stampedHeadOf(addressee)), exchange)
 }

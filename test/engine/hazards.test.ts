@@ -11,9 +11,7 @@ import { defaultTuning } from '../../src/engine/tuning.js'
 import { ReplyStatus, RequestKind, writeReadKeys } from '../../src/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../src/kv/limits.js'
 import { shardOf } from '../../src/kv/sharding.js'
-import { encodeMessage } from '../../src/raft/message-codec.js'
 import { EntryKind } from '../../src/raft/types.js'
-import { Channel } from '../../src/transport/rpc/messenger.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { EngineFixture, putBatch, putEntry, singleMemberTimers, testShards, ticks } from './support/engine-fixture.js'
@@ -165,9 +163,7 @@ describe('hazards between core, host and state machine', () => {
           session: 1,
           sequence: 1,
         }
-        const writer = new Writer().varint(2).varint(0).varint(0)
-        encodeMessage(writer, message)
-        fixture.messenger.deliver(Channel.raft, 'a', writer.finish())
+        fixture.receive(message, 2)
         await until(() => other.appliedIndex === 1)
       } finally {
         await fixture.close()
@@ -177,14 +173,8 @@ describe('hazards between core, host and state machine', () => {
   it('hazard D8.62: messages for an unknown group or another incarnation are dropped', () =>
     withEngine(['a', 'b', 'c'], async (fixture) => {
       const message = { type: 'heartbeat', from: 'a', to: 'b', term: 9, commitIndex: 0, round: 1 } as const
-      for (const [group, senderLife, receiverLife] of [
-        [7, 0, 0],
-        [1, 0, 77],
-      ] as const) {
-        const writer = new Writer().varint(group).varint(senderLife).varint(receiverLife)
-        encodeMessage(writer, message)
-        fixture.messenger.deliver(Channel.raft, 'a', writer.finish())
-      }
+      fixture.receive(message, 7)
+      fixture.receive(message, 1, 77)
       await ticks()
       expect(fixture.status.term).to.equal(0)
       expect(fixture.messenger.sent).to.deep.equal([])
@@ -198,15 +188,14 @@ describe('hazards between core, host and state machine', () => {
       const groups = [1, 2, 3].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
       for (const group of [1, 2, 3]) {
-        const writer = new Writer().varint(group).varint(0).varint(0)
-        encodeMessage(writer, {
+        const message = {
           ...({ type: 'append-request', from: 'a', to: 'b', term: 1, previousIndex: 0, previousTerm: 0 } as const),
           entries: [putEntry(1, 1, 'k', `of ${group}`), putEntry(2, 1, 'l', 'v')],
           commitIndex: 2,
           session: 1,
           sequence: 1,
-        })
-        fixture.messenger.deliver(Channel.raft, 'a', writer.finish())
+        }
+        fixture.receive(message, group)
       }
       await until(() =>
         fixture.engine.status().every(({ appliedIndex, durableIndex }) => appliedIndex === 2 && durableIndex === 2),

@@ -11,7 +11,7 @@ import { Writer } from '../../src/base/codec.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { InvalidArgumentError, type Node, QuorateError, UnavailableError } from '../../src/index.js'
 import { RequestKind, writeRequestHead } from '../../src/kv/codec/kv-protocol.js'
-import { encodeConfiguration, encodeMessage } from '../../src/raft/message-codec.js'
+import { encodeConfiguration } from '../../src/raft/message-codec.js'
 import type { Entry, Message } from '../../src/raft/types.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { Channel, Messenger } from '../../src/transport/rpc/messenger.js'
@@ -21,6 +21,7 @@ import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import type { NodeProcess } from '../support/node-process.js'
 import { notRun } from '../support/not-run.js'
+import { raftBundle } from '../support/raft-bundle.js'
 import { newSeed } from '../support/seed.js'
 import { ProcessCluster } from './support/process-cluster.js'
 
@@ -148,9 +149,7 @@ for (const [name, security] of [
 
     /** Encodes a Raft message as another node's host would, followed by extra bytes. */
     function raftBody(message: Message, more: Uint8Array = Buffer.alloc(0), incarnation = 0): Uint8Array {
-      const writer = new Writer().varint(group).varint(0).varint(incarnation)
-      encodeMessage(writer, message)
-      return writer.raw(more).finish()
+      return Buffer.concat([raftBundle(message, group, incarnation), more])
     }
 
     const vote = (fields: Partial<Message> = {}): Message =>
@@ -186,7 +185,7 @@ for (const [name, security] of [
         'hazard E1.10: an unknown type',
         () => new Writer().varint(group).varint(0).varint(0).u8(200).varint(1).finish(),
       ],
-      ['hazard E1.10: a message that ends early', () => raftBody(vote()).subarray(0, 6)],
+      ['hazard E1.10: a message that ends early', () => raftBody(vote()).subarray(0, -3)],
       [
         'hazard E1.11: an entry count of 2^31-1',
         () =>
@@ -261,9 +260,7 @@ for (const [name, security] of [
     it('hazard n17, n18: a message for another group or another incarnation of the replica is ignored', async () => {
       const before = (await node.status()).groups
       broken.send(address(), Channel.raft, raftBody(vote({ term: 50 }), Buffer.alloc(0), 12345))
-      const writer = new Writer().varint(999).varint(0).varint(0)
-      encodeMessage(writer, vote({ term: 50 }))
-      broken.send(address(), Channel.raft, writer.finish())
+      broken.send(address(), Channel.raft, raftBundle(vote({ term: 50 }), 999))
       broken.send(address(), Channel.raft, new Writer().varint(group).varint(0).varint(0).u8(201).varint(1).finish())
       await isRefused('malformed')
       expect((await node.status()).groups.map(({ term }) => term)).to.deep.equal(before.map(({ term }) => term))

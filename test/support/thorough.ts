@@ -22,6 +22,9 @@ export function sized<Size>(usual: Size, full: Size): Size {
 /** Marks the title of a test or a `describe` block, so that only the thorough suite runs it if `condition` holds. */
 export const thorough = (title: string, condition = true): string => (condition ? `${title} ${thoroughMark}` : title)
 
+/** Whether the suite that is running includes the test with this title. */
+export const isIncluded = (title: string): boolean => isThorough || !title.includes(thoroughMark)
+
 /** Declares a test of the thorough suite only: an expensive variant of a test that CI runs. */
 export function thoroughIt(title: string, run: Mocha.AsyncFunc): void {
   it(thorough(title), run)

@@ -51,7 +51,7 @@ export interface JobResult<Output extends JobOutput = JobOutput> {
 export interface JobSummary {
   /** The job's `id`, or else its generated id. Pass it to `job()`. */
   readonly jobId: string
-  /** The name of the job. It is undefined if the job ended under 0.2.0 or earlier. */
+  /** The name of the job. It is undefined if the job ended under a release that did not record it. */
   readonly job: string | undefined
   /** A job is `waiting` while it has no coordinator, and `writing` once it has begun to change its output view. */
   readonly state: 'running' | 'waiting' | 'writing' | 'succeeded' | 'failed' | 'cancelled'

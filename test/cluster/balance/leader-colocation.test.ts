@@ -47,9 +47,10 @@ describe('leader co-location', () => {
         const areTogether = () => haveLeaders() && new Set(leaders()).size === 1
         // Only elections can separate the leaders, because the result of a transfer would be respected.
         while (areTogether()) {
-          const leader = cluster.leaderOf(1)!
-          await cluster.stop(leader)
-          await (await cluster.start(leader)).ready()
+          cluster.network.isolate(cluster.leaderOf(1)!)
+          await runtime.sleep(3000)
+          cluster.network.heal()
+          await runtime.sleep(1000)
           await cluster.until(haveLeaders, 100)
         }
         const { kv } = await cluster.openClient()

@@ -2,6 +2,7 @@
  * Runs one engine on real LevelDB directories under the test's control. The test delivers messages, inspects what is
  * sent, and can block or fail disk writes.
  */
+
 import { Writer } from '../../../src/base/codec.js'
 import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
 import { Engine } from '../../../src/engine/engine.js'
@@ -11,9 +12,9 @@ import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning } from '../../../src/engine/tuning.js'
 import { CommandType, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
 import { shardOf } from '../../../src/kv/sharding.js'
-import { encodeMessage } from '../../../src/raft/message-codec.js'
 import { type Entry, EntryKind, type Message } from '../../../src/raft/types.js'
 import { Channel, type MessageHandler, type MessengerFace } from '../../../src/transport/rpc/messenger.js'
+import { raftBundle } from '../../support/raft-bundle.js'
 
 export const testShards = 16
 
@@ -189,10 +190,8 @@ export class EngineFixture {
     return this.engine.status()[0]!
   }
 
-  receive(message: Message): void {
-    const writer = new Writer().varint(1).varint(0).varint(0)
-    encodeMessage(writer, message)
-    this.messenger.deliver(Channel.raft, message.from, writer.finish())
+  receive(message: Message, group = 1, incarnation = 0): void {
+    this.messenger.deliver(Channel.raft, message.from, raftBundle(message, group, incarnation))
   }
 
   /** Delivers an append request from a leader. */

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { notRun } from '../../support/not-run.js'
 import { Reaper } from '../../support/reaper.js'
-import { isThorough, thoroughMark } from '../../support/thorough.js'
+import { isIncluded } from '../../support/thorough.js'
 import { SyncFaults } from './sync-faults.js'
 
 /** What a scenario gets. Its directory and the processes that the reaper knows are removed after the suite. */
@@ -35,7 +35,7 @@ export function concurrentScenarios(width: number): (title: string, run: (stage:
       await run({ directory, reaper, createDisk: (name) => SyncFaults.of(library!, join(directory, `${name}.mode`)) })
     }
     // A test that the suite leaves out must not be started by an earlier one.
-    if (isThorough || !title.includes(thoroughMark)) starters.push(start)
+    if (isIncluded(title)) starters.push(start)
     it(title, async function () {
       if (library === null) notRun(this, 'it needs Linux and a C compiler')
       for (let at = index; at < Math.min(index + width, starters.length); at++) {

@@ -8,9 +8,8 @@ import { defaultParts, runSimulation } from '../../../sim/core/simulation.js'
 import { sized } from '../../support/thorough.js'
 
 describe('the simulator', () => {
-  it('finds no violation in a range of seeds that covers every kind of fault', () => {
-    const seeds = sized(45, 150)
-    const summary = runCampaign({ firstSeed: 1, seeds })
+  it('finds no violation in 150 seeds that cover every kind of fault', () => {
+    const summary = runCampaign({ firstSeed: 1, seeds: 150 })
     expect(summary.violations, JSON.stringify(summary.violations, null, 2)).to.deep.equal([])
     const own = [
       'lost',
@@ -34,9 +33,9 @@ describe('the simulator', () => {
       'crash-at-truncation',
     )
     expect(summary.reached).to.include.keys('truncation', 'fetch', 'overloaded', 'two-leaders', 'majority-alone-healed')
-    expect(summary.elections / seeds).to.be.greaterThan(500 / 150)
-    expect(summary.operations['acknowledged']! / seeds).to.be.greaterThan(5000 / 150)
-    expect(summary.operations['readsConfirmed']! / seeds).to.be.greaterThan(1000 / 150)
+    expect(summary.elections).to.be.greaterThan(500)
+    expect(summary.operations['acknowledged']).to.be.greaterThan(5000)
+    expect(summary.operations['readsConfirmed']).to.be.greaterThan(1000)
   })
 
   it('produces the same trace for the same seed, and a different one for another seed', () => {
