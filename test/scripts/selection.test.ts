@@ -23,7 +23,6 @@ const sources = readdirSync(join(root, 'test'), { recursive: true, encoding: 'ut
   .map((name) => `test/${name.replaceAll('\\', '/')}`)
   .filter((path) => path.endsWith('.ts'))
 const files = sources.filter((path) => path.endsWith('.test.ts'))
-const slow = files.filter((file) => suiteOf(file) === 'slow')
 
 describe('npm run check', () => {
   it('runs every test that is marked for it, and starts no file without one', () => {
@@ -35,6 +34,8 @@ describe('npm run check', () => {
 })
 
 describe('npm test -- --changed', () => {
+  // The recorded costs decide which files are slow, so the rules are tested as if all were.
+  const slow = files
   const select = (...paths: string[]): Selection[] => selectByChanges(slow, paths)
   const namesFor = (...paths: string[]) => select(...paths).map(({ file }) => file.replace(/^test\/|\.test\.ts$/g, ''))
 
