@@ -166,7 +166,7 @@ describe('an upgrade to a future release', () => {
         const refusal = await failureOf(cluster.start('n3', thisRelease))
         expect(refusal).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')
         expect((refusal as Error).message).to.match(
-          /is at protocol version 5, but this release supports versions 1 to 4: start a release that supports version 5/,
+          /is at protocol version 5, but this release supports at most 4: start a release that supports version 5/,
         )
         const joining = thisRelease.openNode({
           location: join(directory, 'n4'),
