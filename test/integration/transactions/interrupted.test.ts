@@ -7,10 +7,9 @@ import { PinPoint } from '../../../src/engine/machine/pins/pin.js'
 import { KeyLocks } from '../../../src/engine/machine/transactions/key-locks.js'
 import { Contention } from '../../../src/engine/service/contention.js'
 import { type Node, openLocal, type Store, type Transaction } from '../../../src/index.js'
-import { StepAction } from '../../../src/kv/codec/commit-step.js'
+import { StepAction, StepOutcome } from '../../../src/kv/codec/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { Resolver } from '../../../src/shard/client/transactions/resolver.js'
-import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
 import { exitOf, forkChild } from '../../support/child.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
@@ -370,15 +369,14 @@ describe('an interrupted transaction', () => {
       const reached = gate()
       stall = { action: StepAction.commit, reached: reached.open, resumed: new Promise(() => {}) }
       const first = await openLocal({ location })
-      // Only a local store of 0.2.0 locked its ranges. This one does if a range seems to span several groups.
+      // Only a local store of 0.2.0 locked its ranges. This one does if a shard seems to have moved.
       const earlier = new Seams()
-      earlier.replace(TwoPhaseCommit, 'commit', (commit) => {
-        return function (footprint, ...rest) {
-          const ranges = footprint.ranges.map((range) => ({
-            ...range,
-            pages: [...range.pages, { group: 9, index: 0, shards: [] }],
-          }))
-          return commit.call(this, { ...footprint, ranges }, ...rest)
+      earlier.replace(TransactionRequests, 'step', (send) => {
+        return async function (shard, step, options) {
+          const isOneStep = step.action === StepAction.commit && step.prepared === null
+          return isOneStep
+            ? { outcome: StepOutcome.moved, revision: 0, body: undefined }
+            : send.call(this, shard, step, options)
         }
       })
       void first.kv.transaction(async (tx) => tx.put('count', `${await tx.count()}`))

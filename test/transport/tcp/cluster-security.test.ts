@@ -5,6 +5,7 @@ import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
+import { describeSeed } from '../../../src/cluster/bootstrap/seeds.js'
 import { fromKv, type Node, openNode, toArray } from '../../../src/index.js'
 import { Method, RecordMethod } from '../../../src/mapreduce/protocol/methods.js'
 import { recordKey } from '../../../src/mapreduce/record/job-record.js'
@@ -224,7 +225,7 @@ describe('clients with restricted permissions', () => {
     const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'a-friend' })
     closing.push(() => messenger.close())
     await messenger.open()
-    const map = decodeClusterMap(await messenger.request(address, 'describe', Buffer.alloc(0)))
+    const map = decodeClusterMap(await describeSeed(messenger, address))
     const forged = { ...map, epoch: map.epoch + 1, nodes: [...map.nodes, { id: 'evil', address, directoryId: 0 }] }
     const introduction = { nodeId: 'evil', directoryId: 0, address, epoch: forged.epoch, map: encodeClusterMap(forged) }
     await messenger.request(address, 'introduce', encodeIntroduction(introduction))
