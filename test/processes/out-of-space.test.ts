@@ -18,8 +18,6 @@ import { mountThinDisk } from './support/thin-disk.js'
 
 const mebibyte = 1024 * 1024
 const requestTimeoutMs = 60_000
-/** More than the smallest volume, of 30 MiB, can hold. */
-const excessMebibytes = sized(32, 50)
 const sizeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.size ?? 0
 const freeBytes = (disk: string) => statfsSync(disk).bavail * statfsSync(disk).bsize
 const fillerOf = (disk: string) => join(disk, 'filler')
@@ -217,7 +215,7 @@ describe('a store that is out of space', function () {
         await earlier.ready
         await earlier.close()
       }
-      await write(kv, 'data/', excessMebibytes)
+      await write(kv, 'data/', 50)
       await untilFull(small)
       expect([await small.close(), small.failures]).to.deep.equal([0, []])
       const node = await openNode({
@@ -245,7 +243,7 @@ describe('a store that is out of space', function () {
     requireOwnBuild(this)
     const { members, kv, client, seeds, optionsOf } = await startCluster(this, [30, 1000, 1000])
     await write(kv, 'remaining/', 5)
-    await write(kv, 'data/', excessMebibytes - 5)
+    await write(kv, 'data/', 45)
     await untilFull(members[0]!)
     await clear(kv, 'data/')
     await client.cluster.remove('n0')

@@ -4,7 +4,6 @@ import { fromKv, type JobOutput, toArray, toKv } from '../../../src/index.js'
 import { defineJob } from '../../../src/mapreduce/index.js'
 import { collect } from '../../integration/views/support.js'
 import { failureOf } from '../../support/conditions.js'
-import { sized } from '../../support/thorough.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 
 const map = 'map: ({ value }, { emit }) => emit(value.customer, value.total)'
@@ -307,20 +306,17 @@ describe('a job over orders', () => {
     }
   })
   after(() => own.close())
-  const run = (job: string, output: JobOutput, params?: unknown, engine: 'threads' | 'inline' = 'threads') => {
-    const input = fromKv(own.store.kv.view('orders/'))
-    return own.store.mapReduce({ job, params, input, output, engine, reducers: 1, maxAttempts: 1 }).result()
-  }
+  const run = (job: string, output: JobOutput, params?: unknown) =>
+    own.store
+      .mapReduce({ job, params, input: fromKv(own.store.kv.view('orders/')), output, reducers: 1, maxAttempts: 1 })
+      .result()
   const replace = { mode: 'replace' } as const
 
-  // Both engines examine a job with the same code, and the inline engine costs half as much.
-  const inTaskProcessEvery = sized(8, 1)
-  for (const [at, [name, [, outcome]]] of Object.entries(habits).entries())
+  for (const [name, [, outcome]] of Object.entries(habits))
     it(`${outcome instanceof RegExp ? 'leaves the view unchanged' : 'works'} with the habit "${name}"`, async () => {
       const view = own.store.kv.view(`${name}/`)
       await view.put('ada', 'good')
-      const engine = at % inTaskProcessEvery === 0 ? 'threads' : 'inline'
-      expect(`${await failureOf(run(name, toKv(view, replace), undefined, engine))}`).to.match(
+      expect(`${await failureOf(run(name, toKv(view, replace)))}`).to.match(
         outcome instanceof RegExp ? outcome : /^undefined$/,
       )
       expect((await view.get('ada'))?.value).to.deep.equal(outcome instanceof RegExp ? 'good' : outcome)

@@ -3,13 +3,9 @@ import { existsSync } from 'node:fs'
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { Readable } from 'node:stream'
 import { expect } from 'chai'
-import { systemRuntime } from '../../../src/base/runtime.js'
 import { fromItems, fromKv, outputHistory, type ToViewOptions, toKv, undoOutput } from '../../../src/index.js'
-import type { ExtendedKV } from '../../../src/kv/extended-kv.js'
 import type { AnyView, ViewFactory } from '../../../src/mapreduce/api/views.js'
-import { UndoLogs } from '../../../src/mapreduce/view-output/undo-logs.js'
 import { collect, failureOf, gate, storedEntries } from '../../integration/views/support.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
@@ -277,17 +273,7 @@ describe('undoOutput', function () {
   it('removes the oldest log when a job exceeds the limit', async () => {
     const view = newView()
     const jobIds: string[] = []
-    const { kv } = own.store
-    const logs = new UndoLogs(kv as ExtendedKV, Buffer.from(view.prefix), (step) => step(new AbortController().signal))
-    // Storing a log costs a fraction of running its job.
-    while (jobIds.length < 99) {
-      const job = { jobId: `${jobIds.length}`.padStart(32, '0'), id: undefined, job: 'copy' }
-      const fence = { key: 'lock', revision: (await kv.put('lock', '')).revision }
-      const added = Readable.from([{ key: Buffer.from(`${view.prefix}a`), before: undefined, after: Buffer.from('1') }])
-      await logs.save(added, { ...job, runtime: systemRuntime, fence, keepMs: 600_000, maxValueBytes: 2 ** 20 })
-      jobIds.unshift(job.jobId)
-    }
-    for (const run of [1, 2]) jobIds.unshift(await write(view, { run }, {}, { engine: 'inline' }))
+    for (let run = 0; run < 101; run++) jobIds.unshift(await write(view, { run }, {}, { engine: 'inline' }))
     expect((await outputHistory(view)).map(({ jobId }) => jobId)).to.deep.equal(jobIds.slice(0, 100))
   })
 })
