@@ -92,10 +92,17 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
+  it('for sort, whose parts have ranges of keys, with lines that are not UTF-8', () => {
+    const text = lines(3000, (index) => `${pick(index)} ${(index * 7919) % 3001}`)
+    return withProject({ 'a.txt': text, 'b.txt': Buffer.from('M\xfcller\n', 'latin1') }, async (project) => {
+      const { parts } = await project.compare('sort', 'a.txt', 'b.txt', '--split-bytes', '4000', '--reducers', '3')
+      expect(parts.map((part) => part.length > 5000)).to.deep.equal([true, true, true])
+    })
+  })
+
   const builtIn = [
     [['grep', '👍",7\\d$'], 'a.csv:"👍",75\n'],
     [['count-by', 'name'], '𠮷田\t100\n'],
-    [['word-count'], 'oslo\t100\n'],
     [['index'], 'oslo\t["a.csv","b.csv"]\n'],
   ] as const
   for (const [words, line] of builtIn)
@@ -158,29 +165,27 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  it("for sort, with ranges of keys, lines that are not UTF-8, and files and an output in Hadoop's file systems", () => {
-    const text = lines(2000, (index) => `${pick(index)} ${(index * 7919) % 3001}`)
+  it("for files and an output in one of Hadoop's file systems", () => {
+    const text = lines(2000, (index) => `${pick(index)} word${'s'.repeat(index % 5)}`)
     const files = {
       'remote/logs/2024-01/a b.txt': text,
       'remote/logs/2024-02/deep/b.txt.gz': gzipSync(text),
       'remote/logs/2024-02/deep/other.log': 'unmatched',
       'remote/logs/2024-02/_temporary/c.txt': 'hidden',
       'remote/logs/2024-03/d.txt': 'unmatched',
-      'near.txt': Buffer.from('M\xfcller\n', 'latin1'),
+      'near.txt': 'near',
     }
     return withProject(files, async (project) => {
       const inputs = (origin: string) => [`${origin}remote/logs/2024-{01..02}/**/*.txt*`, 'near.txt']
-      const sizes = ['--split-bytes', '4000', '--reducers', '3']
-      const expected = await project.result('local', ['sort', ...inputs(''), ...sizes])
-      await mkdir(project.path('remote/sorted'))
-      const words = ['sort', ...inputs('viewfs://test/'), ...sizes, ...project.flags()]
-      const found = await project.result('viewfs://test/remote/sorted', words, 'remote/sorted')
+      const expected = await project.result('local', ['word-count', ...inputs(''), ...small])
+      await mkdir(project.path('remote/counts'))
+      const words = ['word-count', ...inputs('viewfs://test/'), ...small, ...project.flags()]
+      const found = await project.result('viewfs://test/remote/counts', words, 'remote/counts')
       expect(found.same).to.deep.equal(expected.same)
       expect(found.same.totals.inputRecords).to.equal(4001)
-      expect(found.same.parts.map((part) => part.length > 5000)).to.deep.equal([true, true, true])
       expect(await project.leftovers()).to.deep.equal([])
-      const again = await project.run(['--out', 'viewfs://test/remote/sorted', ...words])
-      expect(again.error).to.include('viewfs://test/remote/sorted exists').and.include('OUTPUT_EXISTS')
+      const again = await project.run(['--out', 'viewfs://test/remote/counts', ...words])
+      expect(again.error).to.include('viewfs://test/remote/counts exists').and.include('OUTPUT_EXISTS')
     })
   })
 })

@@ -1,3 +1,8 @@
+/**
+ * StoreSource reads what an archive needs from all groups of a store: points, changes and entries.
+ *
+ * Invariant: every position belongs to a shard, and not to a group, so reading continues across moves and elections.
+ */
 import {
   ArchiveForm,
   type ArchivePage,

@@ -152,3 +152,6 @@ export function withConversionAdvice(message: string): string {
     )
   return isTypical ? `${message} (see docs/jobs/job-limits.md#jobs-from-mongodb-and-couchdb)` : message
 }
+
+/** The code of an attempt whose process has another version of the job than the run. */
+export const jobChangedCode = 'JOB_CHANGED'

@@ -7,10 +7,10 @@
  */
 
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { jobChangedCode } from '../api/errors.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { sourcesOf } from '../api/store-input.js'
-import { jobChangedCode } from '../task/job-version.js'
 import { digestOfRecords, type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'

@@ -9,9 +9,6 @@ import { readFile } from 'node:fs/promises'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { moduleUrl, packageFileUrl } from '../../base/package-files.js'
 
-/** The code of an attempt whose process has another version of the job than the run. */
-export const jobChangedCode = 'JOB_CHANGED'
-
 /** A match in a comment or a string is harmless: it adds a file to the hash. */
 const relativeImport = /\b(?:from|import|require)[\s(]*['"](\.\.?\/[^'"\n]*)['"]/g
 const suffixes = ['', '.js', '.ts', '/index.js', '/index.ts']
