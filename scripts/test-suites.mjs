@@ -48,6 +48,7 @@ const simulated = [
   'sim/',
   'raft/',
   'cluster/check/',
+  'cluster/balance/leader-colocation',
   'cluster/balance/slow-moves',
   'watch/backlog',
   'watch/faults',
