@@ -15,7 +15,7 @@ const costsUrl = new URL('test-costs.json', import.meta.url)
 const costs = JSON.parse(readFileSync(costsUrl, 'utf8'))
 
 /** A file that takes more CPU time than this belongs to the slow suite. */
-const maxQuickCpuSeconds = 4
+const maxQuickCpuSeconds = 3
 
 /** Files that only the thorough suite includes. `npm run release:check` runs them, and CI does not. */
 const thorough = [

@@ -114,8 +114,14 @@ describe('coordinator failover', () => {
     const returningId = await cluster.run('n1', returning.sent)
     const ownId = await cluster.run('n1', own.sent)
     await until(async () => (await mapping.started()).length === maps.length, 'all maps have begun')
-    for (const { started: began } of [reducing, returning])
-      await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    for (const [{ started: began }, jobId] of [
+      [reducing, reducingId],
+      [returning, returningId],
+    ] as const)
+      await until(
+        async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers,
+        async () => [await began(), await cluster.client.job(jobId).status()],
+      )
     await untilPlanned(cluster, mappingId, reducingId, returningId)
     const before = await Promise.all([reducing.started(), returning.started()])
     for (const { key } of documents) await appendFile(join(logs, key), 'a later line\n')
