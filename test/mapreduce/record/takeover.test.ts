@@ -114,13 +114,10 @@ describe('coordinator failover', () => {
     const returningId = await cluster.run('n1', returning.sent)
     const ownId = await cluster.run('n1', own.sent)
     await until(async () => (await mapping.started()).length === maps.length, 'all maps have begun')
-    for (const [{ started: began }, jobId] of [
-      [reducing, reducingId],
-      [returning, returningId],
-    ] as const)
+    for (const { started: began } of [reducing, returning])
       await until(
         async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers,
-        async () => [await began(), await cluster.client.job(jobId).status()],
+        async () => [await began(), await cluster.client.jobs()],
       )
     await untilPlanned(cluster, mappingId, reducingId, returningId)
     const before = await Promise.all([reducing.started(), returning.started()])
