@@ -19,8 +19,9 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
+import { until } from '../support/conditions.js'
 import { sized } from '../support/thorough.js'
-import { jobs, type RunnerCluster, readParts, watch } from './support/cluster.js'
+import { jobs, type RunnerCluster, readParts, startedTasks, watch } from './support/cluster.js'
 import { reusedClusters } from './support/reused-clusters.js'
 import { type Document, makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
@@ -220,6 +221,27 @@ describe('the MapReduce engine', () => {
     )
     for (const [number, { output }] of results.entries())
       expect(new Map(output.pairs as [string, number][]).get(`d${'e'.repeat(number)}`)).to.equal(1)
+  })
+
+  it('sends a task to an idle node if another has just accepted the task of another job', async () => {
+    // Only the first node runs no tasks, so each attempt asks it for its files before it takes a process.
+    cluster = await clusters.open({ nodes: 3, options: (number) => ({ workers: Math.min(number, 1) }) })
+    cluster.network.setFaults({ minDelayMs: 50, maxDelayMs: 50 })
+    await writeAll([{ key: 'words', text: 'a b' }])
+    const folders = ['one', 'other'].map((name) => join(cluster.directory, name))
+    await Promise.all(folders.map((folder) => mkdir(folder)))
+    const input = fromFiles(join(cluster.directory, 'input'))
+    const results = folders.map((folder) => {
+      const params = { folder, gates: ['map-0'] }
+      return cluster.first.runner.run({ job: 'steered', input, output: toArray(), params, reducers: 1 }).result()
+    })
+    try {
+      for (const folder of folders)
+        await until(async () => (await startedTasks(folder)).includes('map-0'), 'both maps run at the same time')
+    } finally {
+      await Promise.all(folders.map((folder) => writeFile(join(folder, 'gate-map-0'), '')))
+      await Promise.all(results)
+    }
   })
 
   it('takes parameters as plain data', async () => {

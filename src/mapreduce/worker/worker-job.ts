@@ -130,7 +130,7 @@ export class WorkerJob {
    */
   async copy(held: HeldAttempt, context: Omit<FetchContext, 'signal'>): Promise<boolean> {
     if (!this.hasAttempt(held) && this.#copies.length < maxConcurrentCopies)
-      this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
+      void this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
     await this.#attempts.get(attemptKey(held))?.done
     return this.outputs.has(held)
   }
@@ -224,8 +224,13 @@ export class WorkerJob {
     return ++this.#overdueChecks > 1
   }
 
-  /** Starts an attempt that this job does not have yet. */
-  start(name: AttemptName, input: Uint8Array, run: (signal: AbortSignal) => Promise<void>, isCopy = false): void {
+  /** Starts an attempt that this job does not have yet. Resolves when it has ended, and never rejects. */
+  start(
+    name: AttemptName,
+    input: Uint8Array,
+    run: (signal: AbortSignal) => Promise<void>,
+    isCopy = false,
+  ): Promise<void> {
     const key = attemptKey(name)
     const controller = sharedController()
     const { signal } = controller
@@ -237,6 +242,7 @@ export class WorkerJob {
       .catch(warnOfFailure)
       .finally(() => this.#attempts.delete(key))
     this.#attempts.set(key, { ...name, controller, done, input, isCopy })
+    return done
   }
 
   async #stop(reason: unknown, running = [...this.#attempts.values()]): Promise<void> {

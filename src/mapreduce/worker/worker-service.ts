@@ -74,6 +74,8 @@ export class WorkerService {
   readonly #pool: ProcessPool
   /** Loads job descriptions while the main pool is busy, so that a job that has to wait is not mistaken for unknown. */
   readonly #describer: ProcessPool
+  /** The attempts that have or await a process. The pool learns of one only later, so it cannot tell who is next. */
+  readonly #accepted = new Set<AttemptName>()
   readonly #budget: MemoryBudget
   readonly #jobs = new Map<string, WorkerJob>()
   readonly #ended = new Map<string, number>()
@@ -224,15 +226,19 @@ export class WorkerService {
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
     if (!job.hasAttempt(name)) {
       // The task is not queued: the coordinator may know of a free node, and the tasks of other jobs may take long.
-      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every task process is busy')
+      if (this.#accepted.size >= this.#options.workers) throw new OverloadedError('Every task process is busy')
       const input = digestOfWork(request.work, request.run?.restarts)
-      job.start(name, input, (signal) => this.#attempt(job, name, request, signal))
+      this.#accepted.add(name)
+      const ended = job.start(name, input, (signal) => this.#attempt(job, name, request, signal))
+      // An attempt that is aborted at once never runs.
+      void ended.then(() => this.#accepted.delete(name))
     }
     return taskReply.encode({ incarnation })
   }
 
   async #attempt(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<void> {
     const outcome = await new WorkerAttempt({ ...this.#options, pool: this.#pool, job, name, request, signal }).run()
+    this.#accepted.delete(name)
     if (signal.aborted) return
     await this.#report(job, name, request.session, outcome, signal)
   }

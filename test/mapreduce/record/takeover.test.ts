@@ -18,8 +18,8 @@ import type { SentJob } from '../support/sent-job.js'
 import { makeDocuments, runSequentially, toRecords } from '../support/sequential.js'
 
 const reducers = 4
-/** Up to three tasks may wait at their gates on the node that must still run another. */
-const workers = 4
+/** Up to four tasks wait at their gates, and the two nodes that run tasks need room for others. */
+const workers = 3
 const documents = makeDocuments(71, 9, 3000, { plain: true })
 const maps = documents.map((_, at) => `map-${at}`)
 const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}`)
