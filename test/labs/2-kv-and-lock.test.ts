@@ -24,7 +24,7 @@ import {
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
 
-const seeds = seedRange(sized(1, 5))
+const seeds = seedRange(5)
 
 interface ModelLab extends Lab {
   readonly runtime: SimulatedRuntime
@@ -83,7 +83,7 @@ describe('lab 2: key/value server', () => {
   })
 
   it('2 TestMemPutManyClientsReliable: many clients, 200 bytes for each at most', async () => {
-    await memoryPutManyClients(memoryLab(sized(5000, 100_000)), 200)
+    await memoryPutManyClients(memoryLab(sized(20_000, 100_000)), 200)
   })
 
   it('2 TestMemPutManyClientsReliable: 2026, 20,000 clients, 10 bytes for each at most', async () => {
@@ -112,10 +112,10 @@ describe('lab 2: key/value server, 2024', () => {
     await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024, 1.5)
   })
   it('2 TestMemPutMany: many clients put once', async () => {
-    await memoryManyClients(memoryLab(sized(5000, 100_000)), (kv) => kv.put('k', 'x'.repeat(1000)), 200)
+    await memoryManyClients(memoryLab(sized(20_000, 100_000)), (kv) => kv.put('k', 'x'.repeat(1000)), 200)
   })
-  it('2 TestMemGetMany: many clients get once', async () => {
-    await memoryManyClients(memoryLab(sized(40_000, 100_000)), (kv) => kv.get('k'), 10)
+  it('2 TestMemGetMany: 100,000 clients get once', async () => {
+    await memoryManyClients(memoryLab(100_000), (kv) => kv.get('k'), 10)
   })
 })
 

@@ -130,7 +130,7 @@ export class WorkerJob {
    */
   async copy(held: HeldAttempt, context: Omit<FetchContext, 'signal'>): Promise<boolean> {
     if (!this.hasAttempt(held) && this.#copies.length < maxConcurrentCopies)
-      void this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
+      await this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
     await this.#attempts.get(attemptKey(held))?.done
     return this.outputs.has(held)
   }

@@ -11,6 +11,7 @@
  */
 
 import { join } from 'node:path'
+import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
@@ -231,7 +232,7 @@ export class WorkerService {
       this.#accepted.add(name)
       const ended = job.start(name, input, (signal) => this.#attempt(job, name, request, signal))
       // An attempt that is aborted at once never runs.
-      void ended.then(() => this.#accepted.delete(name))
+      inBackground(ended.then(() => this.#accepted.delete(name)))
     }
     return taskReply.encode({ incarnation })
   }
