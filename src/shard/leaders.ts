@@ -84,8 +84,6 @@ class LeaderCall {
   readonly #resendAfterMs: number
   readonly #startedMs: number
   readonly #skipUntilMs = new Map<NodeId, number>()
-  /** Undefined once a node has turned out not to support it. */
-  readonly #check: ProgressCheck | undefined
   #progressAtMs: number
   #result: LeaderResult | undefined
   /** Ends the wait for the current message. */
@@ -97,7 +95,6 @@ class LeaderCall {
     this.#request = request
     this.#payload = encodeLeaderRequest(request.group, request.entry ?? new Uint8Array(0))
     this.#resendAfterMs = Math.min(request.timeoutMs * resendShare, maxResendMs)
-    this.#check = request.progress
     this.#startedMs = this.#progressAtMs = context.runtime.nowMs()
   }
 
@@ -151,16 +148,17 @@ class LeaderCall {
   /** Resolves to the leader that the node redirects to, or to an empty string if it is done, or has fallen silent. */
   async #try(node: NodeId, address: Address, isKnownLeader: boolean): Promise<string> {
     const { runtime } = this.#context
+    const { progress } = this.#request
     const sentMs = runtime.nowMs()
-    const stepMs = this.#resendAfterMs / (this.#check ? 4 : 1)
+    const stepMs = this.#resendAfterMs / (progress ? 4 : 1)
     let cancel = () => {}
     try {
       return await new Promise<string>((resolve, reject) => {
         this.#wake = () => resolve('')
         const onTimer = () => {
           const silentMs = runtime.nowMs() - Math.max(sentMs, this.#progressAtMs)
-          if (this.#check && silentMs < this.#resendAfterMs && this.#remainingMs > 0) {
-            inBackground(this.#askProgress(node, this.#check))
+          if (progress && silentMs < this.#resendAfterMs && this.#remainingMs > 0) {
+            inBackground(this.#askProgress(node, progress))
             cancel = runtime.schedule(stepMs, onTimer)
             return
           }
@@ -178,9 +176,9 @@ class LeaderCall {
   async #send(node: NodeId, address: Address, isKnownLeader: boolean): Promise<string> {
     const { messenger, runtime } = this.#context
     const { method, signal, progress } = this.#request
-    if (this.#check && !isKnownLeader && this.#payload.length > largeBytes) {
+    if (progress && !isKnownLeader && this.#payload.length > largeBytes) {
       const askedMs = runtime.nowMs()
-      const response = await this.#askProgress(node, this.#check)
+      const response = await this.#askProgress(node, progress)
       if (response?.isLeader === false) return response.leader
       const isUnderWay = response?.isDone === false || this.#progressAtMs > askedMs
       if (response === undefined || isUnderWay) return ''

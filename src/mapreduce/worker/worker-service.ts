@@ -75,7 +75,7 @@ export class WorkerService {
   readonly #pool: ProcessPool
   /** Loads job descriptions while the main pool is busy, so that a job that has to wait is not mistaken for unknown. */
   readonly #describer: ProcessPool
-  /** The attempts that have or await a process. The pool learns of one only later, so it cannot tell who is next. */
+  /** The attempts that count against `workers`. The pool's load omits those that still wait for their files. */
   readonly #accepted = new Set<AttemptName>()
   readonly #budget: MemoryBudget
   readonly #jobs = new Map<string, WorkerJob>()
@@ -231,7 +231,7 @@ export class WorkerService {
       const input = digestOfWork(request.work, request.run?.restarts)
       this.#accepted.add(name)
       const ended = job.start(name, input, (signal) => this.#attempt(job, name, request, signal))
-      // An attempt that is aborted at once never runs.
+      // `#attempt` frees the place earlier, but is not called if the attempt is aborted first.
       inBackground(ended.then(() => this.#accepted.delete(name)))
     }
     return taskReply.encode({ incarnation })
