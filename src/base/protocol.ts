@@ -31,7 +31,7 @@ import { RefusedError } from './errors.js'
 export const release: string = '0.4.0'
 
 /** The range of protocol versions that this build speaks. */
-export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 4, latest: 4 }
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 4, latest: 5 }
 
 /** The first release that speaks `protocol.oldest`. */
 export const oldestRelease = '0.4.0'

@@ -165,8 +165,9 @@ describe('an upgrade to a future release', () => {
         await cluster.stop('n3')
         const refusal = await failureOf(cluster.start('n3', thisRelease))
         expect(refusal).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')
-        expect((refusal as Error).message).to.match(
-          /is at protocol version 5, but this release supports at most 4: start a release that supports version 5/,
+        const later = protocol.latest + 1
+        expect((refusal as Error).message).to.include(
+          `is at protocol version ${later}, but this release supports at most ${protocol.latest}: start a release that supports version ${later}`,
         )
         const joining = thisRelease.openNode({
           location: join(directory, 'n4'),
