@@ -114,7 +114,14 @@ export {
   verifyBackup,
 } from './node/offline.js'
 export { openNode } from './node/open-node.js'
-export type { ClientOptions, DataOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
+export type {
+  ClientOptions,
+  DataOptions,
+  LocalOptions,
+  MemberOptions,
+  NodeOptions,
+  OpeningOptions,
+} from './node/options.js'
 export type { ShutdownOptions, ShutdownResult } from './node/shutdown.js'
 export type { RaftStatus, Role } from './raft/types.js'
 export type { BrokenLink } from './shard/client/links.js'

@@ -2,7 +2,7 @@
  * The outline of docs/reference/options.md, which options.ts reads with the TypeScript compiler. Each interface is a
  * chapter, and each property is a section. The first line of a comment is the heading, and the rest is an introduction.
  *
- * A property has the name of an entry of src/base/options/option-table.ts, and the type whose TSDoc describes that
+ * A property has the name of an entry of option-table.ts, and the type whose TSDoc describes that
  * entry's options. An option that several calls share is described in the first section that has it.
  */
 
@@ -70,7 +70,9 @@ export interface Keys {
   write: q.WriteOptions
   /** `kv.getOrPut` */
   getOrPut: q.FenceOptions & q.LifetimeOptions
-  /** `kv.update`, `updateMany` and `touch` */
+  /** `kv.update` and `updateMany` */
+  update: q.UpdateOptions
+  /** `kv.touch` */
   change: q.FenceOptions & q.LifetimeOptions
   /** `kv.scan`, `keys`, `values` and `count` */
   scan: q.ScanOptions
@@ -218,7 +220,7 @@ export interface MapReduce {
   /** `toFolder` */
   toFolder: Argument<typeof q.toFolder, 1>
   /** `toKv` with a view */
-  toView: q.ToViewOptions & q.ViewRange
+  toView: q.ToViewOptions & q.DeletedRange
   /** `undoOutput` and `outputHistory` */
   undoOutput: q.WaitOptions
   /** `toKv` */

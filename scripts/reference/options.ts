@@ -8,26 +8,26 @@
  */
 import ts from 'typescript'
 import type { Kind } from '../../src/base/options/option-kinds.js'
-import { condition, levelOperation, operation, options, parts } from '../../src/base/options/option-table.js'
 import { blocks, code, linkTo, page, table } from './markdown.js'
+import { optionTable } from './option-table.js'
 
 type Kinds = Readonly<Record<string, Kind | undefined>>
 
-const shapes: Readonly<Record<string, Kinds>> = { ...options, ...parts, operation, levelOperation, condition }
+const shapes: Readonly<Record<string, Kinds>> = optionTable
 
 /** Entries without a section: nested options of other entries, and the results of `fromFiles`, `toKv` and the like. */
-const needsNoSection = (entry: string) => entry in parts && /^(limits|faults|\w+Input|\w+Output)$/.test(entry)
+const needsNoSection = (entry: string) => /^(limits|faults|\w+Input|(folder|kv|view|array)Output)$/.test(entry)
 
 const introduction = `\
 This page lists every option of every call. [Configuration](../operations/configuration.md) explains the options that matter most,
 and the [command reference](commands.md) lists flags and environment variables.
 
-A name that ends in \`Ms\` is a time in milliseconds, and one that ends in \`Bytes\` is a size in bytes. An option
-that is \`undefined\` counts as omitted. The exceptions are the range of \`clear\`, and the \`secret\`, \`tls\` and client
-\`prefix\` of \`tcp\`, which refuse it.
+A name that ends in \`Ms\` is a time in milliseconds, and one that ends in \`Bytes\` is a size in bytes. A call refuses
+an option that it does not have with an \`InvalidArgumentError\`, and so it does a plain object or a function after its
+last parameter. Only the adapters for other packages, such as \`quorate/level\`, let the options of those packages pass.
 
-An unknown option causes an \`InvalidArgumentError\`, except in \`quorate/level\`, where other packages add options.
-An option of another call is accepted only if ignoring it is harmless, so that calls can share one options object.`
+An option that is \`undefined\` counts as omitted, unless it selects, guards or protects data. Such an option is refused
+if it is \`undefined\`, and is marked *never undefined* below.`
 
 export function optionsPage(program: ts.Program, outline: string, report: (problem: string) => void): string {
   const writer = new OptionsWriter(program, report)
@@ -98,7 +98,7 @@ class OptionsWriter {
         const nested = this.#nested(`${path}${name}`, kinds[name]?.nestedShape, propertiesOf(type, name)[0]!)
         subsections.push(nested.section)
         rows.push([
-          `${code(name)}${isRequired(name) ? ' (required)' : ''}`,
+          `${code(name)}${isRequired(name) ? ' (required)' : kinds[name]?.ifUndefined ? ' (never undefined)' : ''}`,
           code(typeOf(own, kinds[name])),
           `${blocks(...new Set(own.map(descriptionOf)))} ${nested.reference}`,
         ])

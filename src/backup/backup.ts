@@ -11,7 +11,7 @@ import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { type LinkedSignal, linkSignals } from '../base/signals.js'
+import { signalOf } from '../base/signals.js'
 import { recordPrefixLength } from '../engine/storage/state/state-layout.js'
 import { backupIdBytes } from '../kv/codec/restore-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
@@ -45,14 +45,6 @@ export interface BackupPart {
 /** A store that can be backed up at one point in time. */
 export interface BackupSource extends Omit<BackupHead, 'id'> {
   openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
-}
-
-/** Combines the signal and the timeout of a backup or a restore. `failure` begins the message of the timeout. */
-export function signalOf({ signal, timeoutMs }: BackupOptions, runtime: Runtime, failure: string): LinkedSignal {
-  if (timeoutMs !== undefined && !(timeoutMs >= 0))
-    throw new InvalidArgumentError(`Expected \`timeoutMs\` to be at least 0, got ${timeoutMs}`)
-  const reason = () => new UnavailableError(`${failure} within ${timeoutMs} ms`, 'TIMEOUT')
-  return linkSignals([signal], { runtime, timeoutMs, reason })
 }
 
 /** Throws InvalidArgumentError unless a backup can be written to this value. */

@@ -15,13 +15,14 @@ import type { RestoreSource } from '../base/archive-types.js'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
-import { partTable, takeOptions } from '../base/options/options.js'
+import { takeOptions } from '../base/options/options.js'
 import { openPipe } from '../base/pipes.js'
 import { whenAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
 import { warnOnce } from '../base/warn-once.js'
 import { checkRestoreSource } from './archive/settings.js'
 import { type BackupBlock, badBackup, readBackup } from './format.js'
+import { backupShapes } from './option-shapes.js'
 import { chunksOf, Spool } from './spool.js'
 
 /** The path of a backup (a file, a named pipe or `/dev/stdin`), or a function that opens a stream of it. */
@@ -61,7 +62,7 @@ export class BackupReader {
 
   /** `backupId` is that of a restore that has begun, and selects its point of an archive. */
   constructor(input: RestoreInput, signal: AbortSignal, backupId?: string) {
-    this.#input = isSource(input) ? takeOptions(partTable.restoreSource, input) : input
+    this.#input = isSource(input) ? takeOptions(backupShapes.restoreSource, input) : input
     this.#signal = signal
     this.#backupId = backupId
     if (typeof input !== 'string' && typeof input !== 'function' && !isSource(input)) this.#own(input)

@@ -12,11 +12,12 @@
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
+
 import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
-import type { Runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { linkSignals, signalOf } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import {
   encodeRestoreEntry,
@@ -25,8 +26,9 @@ import {
   type RestoreStep,
   type ShardEntry,
 } from '../kv/codec/restore-entry.js'
+import type { WaitOptions } from '../kv/kv.js'
 import { shardOf } from '../kv/sharding.js'
-import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
+import type { BackupOptions, BackupProgress } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
 import { withRestoreFrom } from './restore-from.js'
@@ -71,8 +73,9 @@ const movePollMs = 50
 const cancelTimeoutMs = 10_000
 
 /** Implements the public function of this name (node/offline.ts). */
-export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
-  return (await verifyOnce(input)).summary
+export async function verifyBackup(input: RestoreInput, options: WaitOptions = {}): Promise<BackupSummary> {
+  const { signal, release } = signalOf(options, systemRuntime, 'The backup was not verified')
+  return (await verifyOnce(input, signal).finally(release)).summary
 }
 
 /** Verifies the backup of `restoreFrom`, and resolves to its id in hexadecimal. */
@@ -81,8 +84,8 @@ export async function identifyBackup(source: string | RestoreSource): Promise<st
   return Buffer.from(head.id).toString('hex')
 }
 
-function verifyOnce(input: RestoreInput): Promise<VerifiedBackup> {
-  const reader = new BackupReader(input, new AbortController().signal)
+async function verifyOnce(input: RestoreInput, signal = new AbortController().signal): Promise<VerifiedBackup> {
+  const reader = new BackupReader(input, signal)
   return verify(reader, false).finally(() => reader.close())
 }
 

@@ -7,7 +7,7 @@ export interface ArchiveAccess {
    * The key of an encrypted archive: 32 random bytes, which may be given in hexadecimal or base64. Of several keys, the
    * first encrypts, and any decrypts. Default: no encryption.
    */
-  readonly encryptionKey?: string | Uint8Array | readonly (string | Uint8Array)[] | undefined
+  readonly encryptionKey?: string | Uint8Array | readonly (string | Uint8Array)[]
   /** The endpoint, region and credentials for an `s3://` URL. Default: the `AWS_*` environment variables. */
   readonly s3?: S3Options | undefined
 }

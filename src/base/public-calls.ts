@@ -1,14 +1,18 @@
 /**
- * Gives the methods of a public class what every call of an application needs: a check for ignored arguments
- * (surplus-arguments.ts), a trace span (tracing.ts), the caller in the stack of its error (caller-frames.ts), a turn
- * for the event loop in a long loop (yielding.ts), and iterators that end when their consumer leaves.
+ * Gives the methods of a public class what every call of an application needs: a check for surplus arguments, a trace
+ * span (tracing.ts), the caller in the stack of its error (caller-frames.ts), a turn for the event loop in a long loop
+ * (yielding.ts), and iterators that end when their consumer leaves.
+ *
+ * Invariant: no parameter of such a method has a default value, so its `length` is the number of its parameters.
  */
 
 import { rethrowToCaller } from './caller-frames.js'
+import { checkSurplus } from './options/options.js'
 import { afterTick } from './runtime.js'
-import { type Method, surplusCheckOf } from './surplus-arguments.js'
 import { type Subject, tracing } from './tracing.js'
 import { countCall, yielding } from './yielding.js'
+
+type Method = (...args: unknown[]) => unknown
 
 interface PublicMethods<Name> {
   /** Without a subject, a trace shows the calls that the methods make instead of the methods. */
@@ -16,6 +20,8 @@ interface PublicMethods<Name> {
   /** The methods that `only` and `except` leave out get just the check of their arguments. */
   readonly only?: readonly Name[]
   readonly except?: readonly Name[]
+  /** Another package calls the methods, and may pass more arguments than they know. */
+  readonly isAdapter?: true
 }
 
 /** These return the same promise each time, so that it is enough to await any one of the calls. */
@@ -118,11 +124,15 @@ function prepareIterator(iterator: AsyncIterator<unknown> & Buffering): void {
   iterator.next = countCall() ? () => publicResult(next()) : step
 }
 
-/** Replaces a method, and keeps its name and its `length`, from which test runners decide whether to pass a callback. */
-export function replaceMethod(methods: object, name: PropertyKey, call: Method): void {
-  const method: Method = Reflect.get(methods, name)
-  Object.defineProperties(call, { name: { value: method.name }, length: { value: method.length } })
+/** The replacement has no parameters, so that a test runner that gets it as a hook passes no callback. */
+function replaceMethod(methods: object, name: PropertyKey, call: Method): void {
+  Object.defineProperty(call, 'name', { value: (Reflect.get(methods, name) as Method).name })
   Object.defineProperty(methods, name, { value: call, configurable: true, writable: true })
+}
+
+function surplusCheckOf(methods: object, { name, length }: Method): (args: unknown[]) => void {
+  const call = `${methods.constructor.name}.${name}`
+  return (args) => checkSurplus(call, length, args)
 }
 
 function methodsOf<Methods extends object>(methods: Methods): [keyof Methods, Method][] {
@@ -152,12 +162,12 @@ export function publicMethods<Methods extends object>(
   methods: Methods,
   options: PublicMethods<keyof Methods> = {},
 ): void {
-  const { subject, only, except = [] } = options
+  const { subject, only, except = [], isAdapter } = options
   const selected = methodsOf(methods).filter(([name]) => (only?.includes(name) ?? true) && !except.includes(name))
   const names = selected.map(([name]) => name)
   checkedMethods(methods, names)
   for (const [name, method] of selected) {
-    const check = surplusCheckOf(methods, method)
+    const check = isAdapter ? ignore : surplusCheckOf(methods, method)
     const prepare = idempotentMethods.includes(name) ? yielding : publicResult
     const trace = (target: unknown, args: unknown[]) =>
       tracing.tracer!.call({ subject: subject!, name: method.name, target, args }, (bound) =>

@@ -4,7 +4,10 @@
  */
 
 import { setMaxListeners } from 'node:events'
+import { UnavailableError } from './errors.js'
 import { IdMap } from './id-map.js'
+import { waitShape } from './options/option-kinds.js'
+import { checkOptions, checkTimeout } from './options/options.js'
 import type { Runtime } from './runtime.js'
 
 const watchers = new WeakMap<AbortSignal, { readonly waiting: IdMap<() => void>; readonly listener: () => void }>()
@@ -94,6 +97,34 @@ export function unlessAborted<Result>(work: Promise<Result>, signal: AbortSignal
     const stopListening = signal.aborted ? reject(signal.reason) : whenAborted(signal, () => reject(signal.reason))
     work.finally(() => stopListening?.()).then(resolve, reject)
   })
+}
+
+/** The options of a call that waits. */
+export interface Wait {
+  readonly signal?: AbortSignal | undefined
+  readonly timeoutMs?: number | undefined
+}
+
+/** Returns the signal that ends a call. `failure` is completed by "within … ms". Throws InvalidArgumentError. */
+export function signalOf({ signal, timeoutMs }: Wait, runtime: Runtime, failure: string): LinkedSignal {
+  checkTimeout('timeoutMs', timeoutMs ?? 0)
+  const reason = () => new UnavailableError(`${failure} within ${timeoutMs} ms`, 'TIMEOUT')
+  return linkSignals([signal], { runtime, timeoutMs, reason })
+}
+
+/** Validates a caller's `signal` and `timeoutMs`, and applies them to the wait for work that goes on regardless. */
+export function waitFor<Result>(
+  start: () => Promise<Result>,
+  options: Wait | undefined,
+  runtime: Runtime,
+  failure: string,
+): Promise<Result> {
+  if (options === undefined) return start()
+  const wait = async () => {
+    const { signal, release } = signalOf(checkOptions(waitShape, options), runtime, failure)
+    return unlessAborted(start(), signal).finally(release)
+  }
+  return wait()
 }
 
 /** For each store, a signal that aborts when it closes. It is for work that may have no call in flight at that time. */

@@ -34,6 +34,8 @@ export class StoreWork {
   /** Aborts when loops over changes should end. */
   readonly watching = sharedController()
   isShuttingDown = false
+  /** The store's default timeout, for the waits of the layers above it. */
+  requestTimeoutMs = 10_000
 }
 
 const works = sharedAcrossReloads('works', new WeakMap<object, StoreWork>())

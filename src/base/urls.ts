@@ -45,7 +45,7 @@ export interface JobStorageOptions extends S3Options {
    * The buckets and directories for which any job may use this node's credentials. `s3://` allows all. Default: none
    * for a member, because other nodes send it work, and all for a client or a local store.
    */
-  readonly allow?: readonly string[] | undefined
+  readonly allow?: readonly string[]
 }
 
 /** Applies the default of a process that runs only its own jobs. */

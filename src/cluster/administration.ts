@@ -14,13 +14,14 @@ import type { Writable } from 'node:stream'
 import { decode } from '@msgpack/msgpack'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
+import { backupShapes } from '../backup/option-shapes.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { Writer } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { describe } from '../base/options/messages.js'
-import { number, string } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
+import { number, string, waitShape } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkTimeout } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { isTransient, pollUntil, proportionalDelay } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
@@ -49,6 +50,7 @@ import type { LastBackup } from './last-backup.js'
 import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapEditor } from './map-keeper.js'
+import { clusterShapes } from './option-shapes.js'
 import { checkStop, type StopCheck, waitForSafeStop } from './stop-check.js'
 
 export interface AdministrationOptions extends ClusterContext {
@@ -174,7 +176,7 @@ export class Administration {
    * @example
    * await node.cluster.remove('c')
    */
-  async remove(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
+  async remove(nodeId: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     await this.#depart('remove', nodeId, (map, full) => withoutNode(map, nodeId, null, full), options)
   }
@@ -189,7 +191,7 @@ export class Administration {
    * @example
    * await node.cluster.replace('c', 'd')
    */
-  async replace(nodeId: NodeId, replacement: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
+  async replace(nodeId: NodeId, replacement: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     checkArgument('replacement', replacement, string)
     await this.#depart('replace', nodeId, (map, full) => withoutNode(map, nodeId, replacement, full), options)
@@ -200,10 +202,10 @@ export class Administration {
     action: Departure['action'],
     nodeId: NodeId,
     change: (map: ClusterMap, full: ReadonlySet<NodeId>) => ClusterMap | null,
-    options: RemoveNodeOptions,
+    options: RemoveNodeOptions | undefined,
   ): Promise<void> {
     const { keeper, requestTimeoutMs } = this.#options
-    const { force = false, signal: callerSignal, timeoutMs } = checkOptions(optionTable.removeNode, options)
+    const { force = false, signal: callerSignal, timeoutMs } = checkOptions(clusterShapes.removeNode, options)
     // A caller with a short timeout should still get the refusal, which says more than a timeout.
     const checkTimeoutMs = (timeoutMs ?? requestTimeoutMs) / 2
     await this.#withDeadline(
@@ -236,13 +238,13 @@ export class Administration {
    * const { isSafe, reasons } = await node.cluster.checkStop('c')
    * if (!isSafe) console.log(reasons)
    */
-  async checkStop(nodeId: NodeId, options: CheckStopOptions = noOptions): Promise<StopCheck> {
+  async checkStop(nodeId: NodeId, options?: CheckStopOptions): Promise<StopCheck> {
     checkArgument('nodeId', nodeId, string)
     const {
       wait,
       signal,
       timeoutMs = wait ? stopTimeoutMs : this.#options.requestTimeoutMs,
-    } = checkOptions(optionTable.checkStop, options)
+    } = checkOptions(clusterShapes.checkStop, options)
     checkTimeout('timeoutMs', timeoutMs)
     signal?.throwIfAborted()
     return (wait ? waitForSafeStop : checkStop)(this.#options, nodeId, timeoutMs, signal)
@@ -260,10 +262,10 @@ export class Administration {
    * @example
    * await node.cluster.moveShard((await node.cluster.explain('order 7')).shard, 2)
    */
-  async moveShard(shard: number, group: number, options: WaitOptions = noOptions): Promise<void> {
+  async moveShard(shard: number, group: number, options?: WaitOptions): Promise<void> {
     checkArgument('shard', shard, number)
     checkArgument('group', group, number)
-    const { timeoutMs = moveTimeoutMs, ...rest } = checkOptions(optionTable.administer, options)
+    const { timeoutMs = moveTimeoutMs, ...rest } = checkOptions(waitShape, options)
     const { router, keeper, runtime } = this.#options
     const startedMs = runtime.nowMs()
     const move = async (signal: AbortSignal) => {
@@ -301,10 +303,10 @@ export class Administration {
    * const requestId = crypto.randomUUID()
    * await node.cluster.addGroup({ requestId }).catch(() => node.cluster.addGroup({ requestId }))
    */
-  async addGroup(options: AddGroupOptions = noOptions): Promise<number> {
+  async addGroup(options?: AddGroupOptions): Promise<number> {
     const { runtime, keeper } = this.#options
     const { requestId = Buffer.from(runtime.randomBytes(8)).toString('hex'), ...rest } = checkOptions(
-      optionTable.addGroup,
+      clusterShapes.addGroup,
       options,
     )
     if (requestId.length === 0 || requestId.length > maxRequestIdLength)
@@ -328,11 +330,11 @@ export class Administration {
    * @example
    * await node.cluster.removeGroup(2)
    */
-  async removeGroup(group: number, options: WaitOptions = noOptions): Promise<void> {
+  async removeGroup(group: number, options?: WaitOptions): Promise<void> {
     checkArgument('group', group, number)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withClosing(map, group), { signal }),
-      checkOptions(optionTable.administer, options),
+      checkOptions(waitShape, options),
     )
   }
 
@@ -360,7 +362,7 @@ export class Administration {
    * @example
    * await node.cluster.drain('c')
    */
-  async drain(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
+  async drain(nodeId: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     await this.#depart('drain', nodeId, (map, full) => withDrained(map, nodeId, full), options)
   }
@@ -374,11 +376,11 @@ export class Administration {
    * @example
    * await node.cluster.undrain('c')
    */
-  async undrain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
+  async undrain(nodeId: NodeId, options?: WaitOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
       (signal) => this.#options.keeper.changeAndAnnounce((map) => withUndrained(map, nodeId), { signal }),
-      checkOptions(optionTable.administer, options),
+      checkOptions(waitShape, options),
     )
   }
 
@@ -395,8 +397,8 @@ export class Administration {
    * @example
    * const { shard, group, leader } = await node.cluster.explain('order 7')
    */
-  async explain(key: KeyLike, options: WaitOptions = noOptions): Promise<KeyPlace> {
-    checkOptions(optionTable.wait, options)
+  async explain(key: KeyLike, options?: WaitOptions): Promise<KeyPlace> {
+    const wait = checkOptions(waitShape, options)
     const { router } = this.#options
     const bytes = keyBytes(key, limitsOf())
     let location: KeyPlace | undefined
@@ -416,7 +418,7 @@ export class Administration {
       signal.throwIfAborted()
       location = { ...sizes.get(location.shard), ...location }
     }
-    await this.#withDeadline(locate, options, "No leader of the key's group was reached directly")
+    await this.#withDeadline(locate, wait, "No leader of the key's group was reached directly")
     return location!
   }
 
@@ -428,9 +430,9 @@ export class Administration {
    * @example
    * const largest = (await node.cluster.shards()).toSorted((a, b) => (b.bytes ?? 0) - (a.bytes ?? 0))[0]
    */
-  async shards(options: WaitOptions = noOptions): Promise<readonly ShardInfo[]> {
+  async shards(options?: WaitOptions): Promise<readonly ShardInfo[]> {
     const { router, keeper } = this.#options
-    const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(optionTable.wait, options)
+    const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(waitShape, options)
     checkTimeout('timeoutMs', timeoutMs)
     const waitOptions = { timeoutMs, ...(signal && { signal }) }
     const nodes = router.map.nodes.map(({ id }) => id)
@@ -467,9 +469,9 @@ export class Administration {
    * const { shard } = await node.cluster.explain('order 7')
    * console.log((await node.cluster.moves()).filter((move) => move.shard === shard && move.outcome === 'moved'))
    */
-  async moves(options: WaitOptions = noOptions): Promise<readonly MoveReport[]> {
+  async moves(options?: WaitOptions): Promise<readonly MoveReport[]> {
     const { router, keeper } = this.#options
-    const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(optionTable.wait, options)
+    const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(waitShape, options)
     checkTimeout('timeoutMs', timeoutMs)
     const waitOptions = { timeoutMs, ...(signal && { signal }) }
     const [, outcomes] = await Promise.all([
@@ -494,7 +496,7 @@ export class Administration {
     timeoutMessage = 'The cluster map could not be changed',
   ): Promise<void> {
     const { runtime, requestTimeoutMs, whyWaiting } = this.#options
-    const { signal, timeoutMs } = checkOptions(optionTable.wait, options)
+    const { signal, timeoutMs } = checkOptions(waitShape, options)
     const limitMs = timeoutMs ?? requestTimeoutMs
     checkTimeout('timeoutMs', limitMs)
     if (signal?.aborted) throw signal.reason
@@ -523,8 +525,8 @@ export class Administration {
    *
    * await node.cluster.backup(createWriteStream('./backup', { flush: true }))
    */
-  async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
-    const checked = checkOptions(optionTable.backup, options)
+  async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
+    const checked = checkOptions(backupShapes.backup, options)
     const totals = await this.#backups.backup(writable, checked)
     await this.#options.lastBackup.record(checked.signal)
     return totals
@@ -553,8 +555,8 @@ export class Administration {
    * @example
    * await node.cluster.restore('./backup')
    */
-  async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
-    return this.#backups.restore(input, checkOptions(optionTable.backup, options))
+  async restore(input: RestoreInput, options?: BackupOptions): Promise<BackupSummary> {
+    return this.#backups.restore(input, checkOptions(backupShapes.backup, options))
   }
 
   /**
@@ -571,8 +573,8 @@ export class Administration {
    * @example
    * const { outcome, groups } = await node.cluster.check({ onProgress: ({ fraction }) => console.log(fraction) })
    */
-  async check(options: CheckOptions = noOptions): Promise<CheckReport> {
-    return this.#options.checks.check(checkOptions(optionTable.check, options))
+  async check(options?: CheckOptions): Promise<CheckReport> {
+    return this.#options.checks.check(checkOptions(clusterShapes.check, options))
   }
 
   /**
@@ -583,9 +585,9 @@ export class Administration {
    * @example
    * await node.cluster.transfer(1, 'b')
    */
-  async transfer(group: number, to: NodeId, options: WaitOptions = noOptions): Promise<void> {
+  async transfer(group: number, to: NodeId, options?: WaitOptions): Promise<void> {
     const { router, requestTimeoutMs } = this.#options
-    const { signal, timeoutMs = requestTimeoutMs } = checkOptions(optionTable.administer, options)
+    const { signal, timeoutMs = requestTimeoutMs } = checkOptions(waitShape, options)
     checkTimeout('timeoutMs', timeoutMs)
     checkArgument('to', to, string)
     if (!router.map.groups.some(({ id }) => id === group))

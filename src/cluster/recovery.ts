@@ -6,13 +6,14 @@
 import { existsSync, lstatSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import type { MemberId, NodeId } from '../base/node-id.js'
-import { optionTable, takeOptions } from '../base/options/options.js'
+import { takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { DataDirectory, localDatabaseName } from '../engine/storage/directory/data-directory.js'
 import { openDirectory } from '../engine/storage/directory/directory.js'
 import { directoryKinds } from '../engine/storage/directory/upgrade.js'
 import type { OnUpgrade } from '../engine/storage/directory/upgrade-progress.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
+import { clusterShapes } from './option-shapes.js'
 import { recoverInPlace } from './survivors/in-place.js'
 import { examineSurvivor, lastTermOf, noClusterData, type Survivor } from './survivors/survivor.js'
 
@@ -72,14 +73,14 @@ export interface Recovery extends FolderInspection {
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
-  return withDirectory(takeOptions(optionTable.directory, options), async (directory, runtime) =>
+  return withDirectory(takeOptions(clusterShapes.directory, options), async (directory, runtime) =>
     inspectionOf(await examineSurvivor(directory, runtime)),
   )
 }
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
-  const { acceptLostGroups = false, ...directoryOptions } = takeOptions(optionTable.recovery, options)
+  const { acceptLostGroups = false, ...directoryOptions } = takeOptions(clusterShapes.recovery, options)
   return withDirectory(directoryOptions, async (directory, runtime) => {
     const survivor = await examineSurvivor(directory, runtime)
     const inspection = inspectionOf(survivor)

@@ -4,9 +4,11 @@
  * Keys and values are bytes. In line output they are printed as text, with JSON-style escapes for characters that would
  * break the line or control a terminal. With `--json`, bytes that are not valid UTF-8 are printed as `{ "base64": … }`.
  */
+
 import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
+import { withoutUndefined } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
 import type { KeyValue } from '../kv/kv.js'
 import { defaultLimits } from '../kv/limits.js'
@@ -62,11 +64,11 @@ export const put: Command = {
     'quorate put logo - --local ./data <logo.png',
   ],
   async run([key, value], cliOptions) {
-    const options = {
+    const options = withoutUndefined({
       ttlMs: integerOption(cliOptions, 'ttl-ms'),
       ifVersion: integerOption(cliOptions, 'if-version'),
       ...timeoutOf(cliOptions),
-    }
+    })
     checkStoreOptions(cliOptions)
     // The input is read first, because the command that writes it may have the same local store open.
     const content = value === '-' ? await readValue() : value!

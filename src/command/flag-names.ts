@@ -6,7 +6,7 @@
  * 1. Text in double quotes, which is how messages show the user's data, never changes.
  * 2. A message does not advise an option for running jobs that the command lacks. That advice is removed.
  */
-import { optionTable } from '../base/options/options.js'
+import { jobShapes } from '../mapreduce/api/option-shapes.js'
 
 /** The flags whose names are not the option's name in kebab case. */
 const renamed: Readonly<Record<string, string>> = {
@@ -18,7 +18,7 @@ const renamed: Readonly<Record<string, string>> = {
 
 /** The options of running a job. Those of a job's definition are left alone, because its module can still set them. */
 const runOptions: ReadonlySet<string> = new Set([
-  ...Object.keys(optionTable.fromFiles),
+  ...Object.keys(jobShapes.fromFiles),
   'directoryTimeoutMs',
   'overwrite',
   'splitBytes',

@@ -27,7 +27,7 @@ export const locks: Command = {
       ...timeout,
       locks: keyPrefix === undefined ? {} : { prefix: keyPrefix },
     })
-    const found = await node.locks.list({ ...timeout, prefix }).finally(() => node.close())
+    const found = await node.locks.list({ ...timeout, prefix: prefix ?? '' }).finally(() => node.close())
     found.sort((left, right) => (left.name < right.name ? -1 : 1))
     for (const lock of found) await print(json ? toJsonLine(lock) : describeLock(lock))
     return 0

@@ -3,12 +3,14 @@
  *
  * Invariant: a restore that fails or is interrupted removes a local store that it has created.
  */
+
 import { readdir, rm, rmdir, stat } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
 import type { BackupOptions } from '../backup/backup.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { RestoreSource } from '../base/archive-types.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { withoutUndefined } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
 import { formatDateMs } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
@@ -58,7 +60,7 @@ export const restore: Command = {
 async function inputOf(file: string, { at, cluster }: CliOptions) {
   if (file !== '-') {
     const { checkRestoreSource } = await import('../backup/archive/settings.js')
-    const source = { from: file, at, cluster, encryptionKey: archiveKeysOf(process.env) }
+    const source = { from: file, ...withoutUndefined({ at, cluster, encryptionKey: archiveKeysOf(process.env) }) }
     checkRestoreSource(source)
     return { name: file, input: source, source }
   }

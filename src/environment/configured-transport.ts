@@ -2,11 +2,13 @@
  * Creates the transport of `open` and of the commands: the application's own, or else `tcp()` with the credentials that
  * the environment names.
  */
+
 import { existsSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { withoutUndefined } from '../base/options/options.js'
 import { warnOnce } from '../base/warn-once.js'
 import type { Node } from '../node/node.js'
 import { openNode } from '../node/open-node.js'
@@ -16,7 +18,7 @@ import type { TcpOptions } from '../transport/tcp/options.js'
 import type { Transport } from '../transport/transport.js'
 import { credentialVariables } from './credential-files.js'
 import { CredentialReloader, type ReloaderOptions } from './credential-reloader.js'
-import { defined, type SettingReader } from './setting-reader.js'
+import type { SettingReader } from './setting-reader.js'
 import type { OpenOptions } from './types.js'
 
 type OwnTransport = NonNullable<OpenOptions['transport']>
@@ -81,7 +83,7 @@ export class ConfiguredTransport {
 }
 
 function createOwn(source: OwnTransport, { listen, advertise }: TcpOptions): Transport | Promise<Transport> {
-  const settings = defined({ listen, advertise })
+  const settings = withoutUndefined({ listen, advertise })
   if (typeof source === 'function') return source(settings)
   return 'send' in source ? source : transportFromModule(source, settings)
 }

@@ -3,14 +3,16 @@
  *
  * Invariant: an error names variables, and not the flags or the options that they stand for.
  */
+
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
-import { optionTable } from '../base/options/options.js'
-import { findMissingJobs, localTuning } from '../node/check-values.js'
+import { withoutUndefined } from '../base/options/options.js'
+import { findMissingJobs } from '../node/check-values.js'
 import { type LocalStore, openLocal } from '../node/local.js'
 import type { Node } from '../node/node.js'
+import { localTuning, nodeShapes } from '../node/option-shapes.js'
 import { ConfiguredTransport } from './configured-transport.js'
 import { roleOf, type StoreRole } from './roles.js'
-import { defined, SettingReader } from './setting-reader.js'
+import { SettingReader } from './setting-reader.js'
 import { serveOptions, variableOf } from './setting-table.js'
 import { clientSettingsOf, httpOf, memberSettingsOf, restoreFromOf, storeSettingsOf } from './settings.js'
 import { withStatusServer } from './status-server.js'
@@ -48,16 +50,16 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
   const nested = (['jobs', 'limits', 'tuning', 'archive', 'jobStorage'] as const)
     .filter((name) => given[name] !== undefined)
     .map((name) => [name, { ...given[name], ...settings[name] }])
-  return { ...defined(given), ...settings, ...Object.fromEntries(nested) }
+  return { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {
   const { logger, location = 'data', tuning = {} } = options
   if (role === 'local')
     return openLocal({
-      ...only(options, Object.keys(optionTable.local)),
+      ...only(options, Object.keys(nodeShapes.local)),
       location,
-      tuning: only(tuning, localTuning),
+      tuning: only(tuning, Object.keys(localTuning)),
       shards: read.integer('shards'),
       restoreFrom: restoreFromOf(read, options.archive),
     })
@@ -67,9 +69,9 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
     warn: (line) => (logger ? logger.warn(`quorate: ${line}`) : process.emitWarning(`quorate: ${line}`)),
   })
   if (role === 'client')
-    return transport.openNode({ ...only(options, Object.keys(optionTable.client)), ...clientSettingsOf(read) })
+    return transport.openNode({ ...only(options, Object.keys(nodeShapes.client)), ...clientSettingsOf(read) })
   const { node, tcp } = memberSettingsOf(read, transport.isAuthenticated, options.archive)
-  return transport.openNode({ ...node, ...defined(options) }, tcp)
+  return transport.openNode({ ...node, ...withoutUndefined(options) }, tcp)
 }
 
 function only<Options extends object>(options: Options, names: readonly string[]): Options {
@@ -79,7 +81,7 @@ function only<Options extends object>(options: Options, names: readonly string[]
 function withVariableNames(text: string): string {
   const rename = (found: string, flag?: string, option = '') => {
     const name = flag ?? option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-    const hasNoOption = flag !== undefined || (option in optionTable.member && !(option in optionTable.open))
+    const hasNoOption = flag !== undefined || (option in nodeShapes.member && !(option in nodeShapes.open))
     return Object.hasOwn(serveOptions, name) && hasNoOption ? variableOf(name) : found
   }
   return text

@@ -1,9 +1,11 @@
 /** `open` and its types. The code that reads the environment (open-configured.ts) is loaded on demand. */
+
 import { detached } from '../base/detached.js'
 import { onDemand } from '../base/on-demand.js'
-import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { absolute, withAbsoluteArchive } from '../node/absolute-paths.js'
+import { openWithin } from '../node/lifecycle.js'
+import { nodeShapes } from '../node/option-shapes.js'
 import type { OpenOptions, Quorate } from './types.js'
 
 const load = onDemand(() => import('./open-configured.js'))
@@ -26,9 +28,15 @@ const load = onDemand(() => import('./open-configured.js'))
  */
 export async function open(rawOptions: OpenOptions = noOptions): Promise<Quorate> {
   checkSurplus('open', 1, arguments)
-  const { env = process.env, location, ...options } = withAbsoluteArchive(takeOptions(optionTable.open, rawOptions))
+  const {
+    env = process.env,
+    location,
+    signal,
+    timeoutMs,
+    ...options
+  } = withAbsoluteArchive(takeOptions(nodeShapes.open, rawOptions))
   const resolved = { ...options, location: absolute(location) }
   const variables = Object.entries(env).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]]))
-  const { openConfigured } = await load()
-  return detached(() => openConfigured(resolved, Object.fromEntries(variables)))
+  const openStore = async () => (await load()).openConfigured(resolved, Object.fromEntries(variables))
+  return detached(() => openWithin({ signal, timeoutMs }, openStore))
 }

@@ -96,7 +96,3 @@ export class SettingReader {
     return text === undefined ? undefined : this.toAddress(name, text)
   }
 }
-
-export function defined<Values extends object>(values: Values): { [Name in keyof Values]?: NonNullable<Values[Name]> } {
-  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as object
-}

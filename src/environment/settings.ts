@@ -8,11 +8,12 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError } from '../base/errors.js'
+import { withoutUndefined } from '../base/options/options.js'
 import type { ClientOptions, MemberOptions } from '../node/options.js'
 import type { BootstrapOptions, ClusterNode } from '../shard/map/cluster-map.js'
 import { checkNodeId } from '../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
-import { defined, type Flags, SettingReader } from './setting-reader.js'
+import { type Flags, SettingReader } from './setting-reader.js'
 import { parseTaskHeap } from './task-heap.js'
 
 /** The port of the first initial member that is listed without an address. */
@@ -39,7 +40,7 @@ export function settingsOf(flags: Flags, environment: NodeJS.ProcessEnv, isAuthe
 export function storeSettingsOf(read: SettingReader, archive?: string) {
   return {
     jobs: jobsOf(read),
-    limits: defined({
+    limits: withoutUndefined({
       maxKeyBytes: read.integer('max-key-bytes'),
       maxValueBytes: read.integer('max-value-bytes'),
       maxBatchOperations: read.integer('max-batch-operations'),
@@ -47,16 +48,16 @@ export function storeSettingsOf(read: SettingReader, archive?: string) {
       maxPageEntries: read.integer('max-page-entries'),
       maxPageBytes: read.integer('max-page-bytes'),
     }),
-    tuning: defined({
+    tuning: withoutUndefined({
       electionTimeoutMs: read.integer('election-timeout-ms'),
       heartbeatIntervalMs: read.integer('heartbeat-interval-ms'),
       cacheBytes: read.integer('cache-bytes'),
     }),
-    ...defined({
+    ...withoutUndefined({
       location: read.text('data'),
       workers: read.integer('workers'),
       taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
-      jobStorage: read.list('job-storage') && { allow: read.list('job-storage') },
+      jobStorage: read.list('job-storage') && { allow: read.list('job-storage')! },
       archive: archiveOf(read, archive),
       diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),
@@ -81,7 +82,7 @@ export function memberSettingsOf(
     location: join('data', id),
     ...entryOf(read, id, nodes, archive),
     rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
-    ...defined({
+    ...withoutUndefined({
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
       zone: read.text('zone'),
       deadAfterMs: read.text('dead-after-ms') === 'off' ? Infinity : read.integer('dead-after-ms'),
@@ -132,10 +133,10 @@ function entryOf(
       replicas: read.integer('replicas'),
     }
     return {
-      ...(clusterId !== undefined && defined({ clusterId, seeds })),
+      ...(clusterId !== undefined && withoutUndefined({ clusterId, seeds })),
       bootstrap: {
         nodes,
-        ...defined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read, archive) }),
+        ...withoutUndefined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read, archive) }),
       },
     }
   }
@@ -146,7 +147,7 @@ function entryOf(
       throw new InvalidArgumentError(
         `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
       )
-  return defined({ clusterId, seeds })
+  return withoutUndefined({ clusterId, seeds })
 }
 
 function archiveOf(read: SettingReader, given: string | undefined): MemberOptions['archive'] {
@@ -155,7 +156,11 @@ function archiveOf(read: SettingReader, given: string | undefined): MemberOption
   const retentionMs = read.text('archive-retention-ms') === 'forever' ? Infinity : read.integer('archive-retention-ms')
   return {
     to,
-    ...defined({ retentionMs, intervalMs: read.integer('archive-interval-ms'), encryptionKey: read.archiveKeys }),
+    ...withoutUndefined({
+      retentionMs,
+      intervalMs: read.integer('archive-interval-ms'),
+      encryptionKey: read.archiveKeys,
+    }),
   }
 }
 
@@ -163,7 +168,7 @@ function archiveOf(read: SettingReader, given: string | undefined): MemberOption
 export function restoreFromOf(read: SettingReader, archive: MemberOptions['archive']): BootstrapOptions['restoreFrom'] {
   const from = read.leading('restore', 'restore-at', 'restore-cluster')
   if (from === undefined) return undefined
-  const rest = defined({
+  const rest = withoutUndefined({
     at: read.text('restore-at'),
     cluster: read.text('restore-cluster'),
     encryptionKey: read.archiveKeys ?? archive?.encryptionKey,

@@ -1,6 +1,6 @@
 /** The options and the result of `open`. */
 import type { Node } from '../node/node.js'
-import type { DataOptions, MemberOptions } from '../node/options.js'
+import type { DataOptions, MemberOptions, OpeningOptions } from '../node/options.js'
 import type { TransportFactory } from '../transport/module.js'
 import type { Address, Transport } from '../transport/transport.js'
 
@@ -14,7 +14,8 @@ export interface TransportSettings {
 
 /** Options of `open`. Each takes effect where it applies: a client has no directory, and a local store no transport. */
 export interface OpenOptions
-  extends Omit<DataOptions, 'openDatabase'>,
+  extends OpeningOptions,
+    Omit<DataOptions, 'openDatabase'>,
     Pick<
       MemberOptions,
       'requestTimeoutMs' | 'attemptTimeoutMs' | 'openTimeoutMs' | 'limits' | 'tuning' | 'locks' | 'logger' | 'thread'

@@ -6,30 +6,26 @@
 
 import { fromLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
-import { checkOptions, checkSelectors, optionTable } from '../base/options/options.js'
+import { checkOptions } from '../base/options/options.js'
 import { withCopiedFence } from './calls/kv-conveniences.js'
 import { limitOf, rangeOf } from './calls/ranges.js'
 import type { KeyRange } from './codec/range-index.js'
 import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import { encloses, textRangeOf } from './footprint.js'
 import type { WaitOptions } from './kv.js'
+import { kvShapes } from './option-shapes.js'
 import { chunksOf, keysPerDelete } from './views/chunks.js'
 import { viewPrefixOf } from './views/index-layout.js'
 import { deleteIndexesOfCleared, listCatalogs } from './views/stored-indexes.js'
 
 export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<number> {
-  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(
-    optionTable.clear,
-    callOptions,
-  )
-  checkSelectors(callOptions, 'store')
-  const bounds = { prefix, gt, gte, lt, lte }
-  if (Object.values(bounds).every((bound) => bound === undefined))
+  const { limit, reverse, signal, timeoutMs, fence, ...bounds } = checkOptions(kvShapes.clear, callOptions)
+  if (Object.keys(bounds).length === 0)
     throw new InvalidArgumentError(
       "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",
     )
   const range = rangeOf(bounds)
-  const options = withCopiedFence({ signal, timeoutMs, fence })
+  const options = withCopiedFence({ signal, timeoutMs, ...(fence && { fence }) })
   let deleted = 0
   for await (const keys of chunksOf(kv.keys({ ...bounds, limit, reverse, signal, timeoutMs }), keysPerDelete)) {
     const results = await Promise.all(keys.map((key) => kv.delete(key, options)))

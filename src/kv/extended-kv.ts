@@ -3,7 +3,7 @@
  * returns views.
  */
 
-import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, ValueLike } from './kv.js'
+import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, UpdateOptions, ValueLike } from './kv.js'
 import type { Snapshot, SnapshotOptions } from './snapshot.js'
 import type { TransactionFunction, TransactionOptions } from './transaction.js'
 
@@ -13,20 +13,20 @@ import type { TransactionFunction, TransactionOptions } from './transaction.js'
  */
 export interface ClearOptions extends FenceOptions {
   /** Deletes only keys that start with this prefix. */
-  readonly prefix?: KeyLike | undefined
+  readonly prefix?: KeyLike
   /** Deletes only keys greater than this one. */
-  readonly gt?: KeyLike | undefined
+  readonly gt?: KeyLike
   /** Deletes only keys greater than or equal to this one. */
-  readonly gte?: KeyLike | undefined
+  readonly gte?: KeyLike
   /** Deletes only keys less than this one. */
-  readonly lt?: KeyLike | undefined
+  readonly lt?: KeyLike
   /** Deletes only keys less than or equal to this one. */
-  readonly lte?: KeyLike | undefined
+  readonly lte?: KeyLike
   /**
    * The maximum number of keys to delete, from the start of the range or, with `reverse`, from its end. Default: no
    * limit.
    */
-  readonly limit?: number | undefined
+  readonly limit?: number
   /** Deletes from the end of the range, which matters with `limit`. Default: false. */
   readonly reverse?: boolean | undefined
 }
@@ -47,24 +47,24 @@ export interface ExtendedKV extends KV {
    * indexes of the views that lie wholly within the range, unless it stops at its `limit`.
    *
    * `{ prefix: '' }` deletes everything, including locks. A call without a prefix or bound rejects with
-   * InvalidArgumentError, and so does an undefined prefix or bound that leaves the range open or is its only bound.
-   * Any other undefined prefix or bound causes a warning.
+   * InvalidArgumentError, and so does a prefix, bound or limit that is undefined.
    *
    * @example
    * const deleted = await kv.clear({ prefix: 'cache/' })
    */
   clear(options: ClearOptions): Promise<number>
   /**
-   * Replaces a key's expiry and keeps its value: sets a new TTL, attaches the key to a lease or, with neither option,
-   * makes it permanent. Resolves to whether the key existed. This is a write, so the key gets a new version and
-   * revision, and watches receive an event.
+   * Replaces a key's expiry and keeps its value: sets a new TTL, attaches the key to a lease or, with
+   * `ttlMs: Infinity`, makes it permanent. Resolves to whether the key existed. This is a write, so the key gets a new
+   * version and revision, and watches receive an event.
    *
+   * @throws InvalidArgumentError `EXPIRY_REQUIRED` if the options have neither `ttlMs` nor `lease`.
    * @example
    * await kv.put('sessions/7', 'ada', { ttlMs: 60_000 })
    * await kv.touch('sessions/7', { ttlMs: 20 * 60_000 })
    * console.log((await kv.get('sessions/7'))?.version) // 2
    */
-  touch(key: KeyLike, options?: FenceOptions & LifetimeOptions): Promise<boolean>
+  touch(key: KeyLike, options: FenceOptions & LifetimeOptions): Promise<boolean>
   /**
    * Atomically updates several keys of one shard, like `update`. `change` receives their entries as of one point in
    * time, and is called again if another caller writes one of them in between. The values may total at most 2 MiB
@@ -78,11 +78,7 @@ export interface ExtendedKV extends KV {
    *   draft && !published ? [null, draft.value] : [undefined, undefined],
    * )
    */
-  updateMany(
-    keys: readonly KeyLike[],
-    change: ManyUpdater,
-    options?: FenceOptions & LifetimeOptions,
-  ): Promise<(KeyValue | undefined)[]>
+  updateMany(keys: readonly KeyLike[], change: ManyUpdater, options?: UpdateOptions): Promise<(KeyValue | undefined)[]>
   /**
    * Runs a function as one transaction over any keys, in any shards, and resolves to its result. The transaction is
    * strictly serializable: it takes effect atomically, at most once, at one point in time during the call.

@@ -109,7 +109,7 @@ export interface FenceOptions extends WaitOptions {
    * Writes only if the fence holds. Otherwise the call changes nothing and rejects with ConditionFailedError `FENCED`.
    * Default: no fence.
    */
-  readonly fence?: Fence | undefined
+  readonly fence?: Fence
 }
 
 /** Options of a conditional write to one key (compare-and-set). */
@@ -118,19 +118,19 @@ export interface WriteOptions extends FenceOptions {
    * Writes only if the key currently has this version; 0 requires it to be absent. Otherwise the call rejects with
    * ConditionFailedError. Default: no condition.
    */
-  readonly ifVersion?: number | undefined
+  readonly ifVersion?: number
   /**
    * Writes only if the key's last write has this revision; 0 requires the key to be absent. Otherwise the call rejects
    * with ConditionFailedError. Default: no condition.
    */
-  readonly ifRevision?: number | undefined
+  readonly ifRevision?: number
 }
 
 /**
  * When a key expires. Pass either `ttlMs` or `lease`; with neither, the key stays until it is deleted.
  *
  * Every put replaces the key's expiry, so a put without these options makes the key permanent. An `increment` of an
- * existing key leaves the expiry unchanged.
+ * existing key leaves the expiry unchanged, and an `update` must say what becomes of it.
  *
  * An expired key is removed as if it had been deleted. A key never expires early, but it may expire up to half a second
  * late. Time is measured in the Raft log, and does not advance while the key's group has no leader.
@@ -145,7 +145,19 @@ export interface LifetimeOptions {
    * Attaches the key to a lease, so that the key is deleted when the lease ends. The lease must come from the same
    * `KV`. If it is already lost, the write rejects with LeaseLostError. Default: no lease.
    */
-  readonly lease?: Lease | undefined
+  readonly lease?: Lease
+}
+
+/**
+ * Options of `update` and `updateMany`. A call that writes an expiring key must say what becomes of the expiry, with
+ * `keepExpiry`, `ttlMs` or `lease`. Otherwise it rejects with InvalidArgumentError `EXPIRY_REQUIRED`.
+ */
+export interface UpdateOptions extends FenceOptions, LifetimeOptions {
+  /**
+   * Leaves the expiry of an existing key as it is: its remaining time, or its lease, which may be another process's.
+   * `ttlMs` or `lease` then applies only if the call creates the key. Default: false.
+   */
+  readonly keepExpiry?: boolean | undefined
 }
 
 /** Options of `put` and `increment`: conditions and expiry. */
@@ -216,7 +228,7 @@ export interface DeleteResult {
  */
 export interface ScanOptions extends ReadOptions {
   /** Includes only keys that start with this prefix. */
-  readonly prefix?: KeyLike | undefined
+  readonly prefix?: KeyLike
   /** Includes only keys greater than this one. */
   readonly gt?: KeyLike | undefined
   /** Includes only keys greater than or equal to this one. */
@@ -244,9 +256,9 @@ export interface ScanOptions extends ReadOptions {
  */
 export interface WatchOptions {
   /** Watches only this key. It cannot be combined with `prefix` or a bound. */
-  readonly key?: KeyLike | undefined
+  readonly key?: KeyLike
   /** Watches only keys that start with this prefix. */
-  readonly prefix?: KeyLike | undefined
+  readonly prefix?: KeyLike
   /** Watches only keys greater than this one. */
   readonly gt?: KeyLike | undefined
   /** Watches only keys greater than or equal to this one. */
@@ -356,13 +368,13 @@ export interface Compare {
   /** The key that the condition tests. */
   readonly key: KeyLike
   /** The key must have this version; 0 requires it to be absent. */
-  readonly version?: number | undefined
+  readonly version?: number
   /** The key's last write must have this revision; 0 requires the key to be absent. */
-  readonly revision?: number | undefined
+  readonly revision?: number
   /** The key must exist and have exactly this value. */
-  readonly value?: ValueLike | undefined
+  readonly value?: ValueLike
   /** If true, the key must be absent. If false, it must exist. */
-  readonly absent?: boolean | undefined
+  readonly absent?: boolean
 }
 
 /** Reads a key within a transaction. */
@@ -396,7 +408,7 @@ export type BatchOperation = PutOperation | DeleteOperation
  */
 export interface TxnRequest {
   /** The conditions, which must all hold. Default: none. */
-  readonly if?: readonly Compare[] | undefined
+  readonly if?: readonly Compare[]
   /** The operations that run if all conditions hold. Default: none. */
   readonly then?: readonly TxnOperation[] | undefined
   /** The operations that run if a condition does not hold. Default: none. */
@@ -582,10 +594,12 @@ export interface KV {
    * `change` is called again with the new entry, so it should have no side effects. Resolves to the resulting entry, or
    * to undefined if the key is absent afterwards. `timeoutMs` covers all attempts together.
    *
+   * @throws InvalidArgumentError `EXPIRY_REQUIRED` if the key expires and the options do not say what becomes of that,
+   * or `INVALID_ARGUMENT` if `change` modifies its entry and returns undefined.
    * @example
    * await kv.update('greeting', (current) => current && Buffer.from(current.value).toString().toUpperCase())
    */
-  update(key: KeyLike, change: Updater, options?: FenceOptions & LifetimeOptions): Promise<KeyValue | undefined>
+  update(key: KeyLike, change: Updater, options?: UpdateOptions): Promise<KeyValue | undefined>
   /**
    * Resolves to the key's remaining time to live in milliseconds, assuming that the key is not written again and its
    * lease is not renewed. The result is Infinity for a key without expiry, and undefined for an absent key. The key may

@@ -9,17 +9,19 @@
  * 3. A view is immutable. Declaring something returns a new view.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { callback, list, record, string } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../base/options/options.js'
+import { callback, list, record, string, waitShape } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, takeOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { runtimeOf } from '../base/runtime.js'
 import { workOf } from '../base/store-work.js'
 import { stepOptions, withCopiedFence } from './calls/kv-conveniences.js'
 import { checkRangeOptions } from './calls/ranges.js'
-import type { ExtendedKV } from './extended-kv.js'
+import { changedInPlaceError } from './calls/update-rules.js'
+import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -31,16 +33,19 @@ import type {
   PutOptions,
   ReadOptions,
   ScanOptions,
+  UpdateOptions,
   WaitOptions,
   WatchOptions,
   WriteOptions,
   WriteResult,
 } from './kv.js'
+import { range as kvRange, kvShapes } from './option-shapes.js'
 import type { Snapshot } from './snapshot.js'
 import { OpenSnapshot } from './snapshots/open-snapshot.js'
 import type { Transaction, TransactionOptions } from './transaction.js'
 import { BufferedTransaction } from './transactions/buffered-transaction.js'
 import { type ViewDeclaration, viewDeclaration } from './views/declaration.js'
+import { checkCoveredTypes } from './views/deleted-types.js'
 import { Follower, type FollowSource } from './views/follow.js'
 import { type CodecName, type StoreBounds, ViewFormat } from './views/format.js'
 import { buildIndexes } from './views/index-build.js'
@@ -171,9 +176,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    */
   withSchema<Written, Read>(
     schema: StandardSchema<Written, Read>,
-    options: SchemaOptions = noOptions,
+    options?: SchemaOptions,
   ): View<Read, Key, Indexes, Written> {
-    const { upgrade } = checkOptions(optionTable.withSchema, options)
+    const { upgrade } = checkOptions(kvShapes.withSchema, options)
     const { values } = this.#format
     if (this.#format.convertsInput)
       throw new InvalidArgumentError('A new schema would remove the conversion: call `withSchema` before `withInput`')
@@ -294,8 +299,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * @example
    * await users.buildIndexes()
    */
-  async buildIndexes(rawOptions: BuildIndexesOptions = noOptions): Promise<void> {
-    const options = checkOptions(optionTable.buildIndexes, rawOptions)
+  async buildIndexes(rawOptions?: BuildIndexesOptions): Promise<void> {
+    const options = checkOptions(kvShapes.buildIndexes, rawOptions)
     if (this.#set === undefined)
       throw new InvalidArgumentError(
         'The view declares no index: call `buildIndexes` on the view that `withIndex` or `withUniqueIndex` returns',
@@ -311,15 +316,10 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * @example
    * await users.dropIndex('city')
    */
-  async dropIndex(name: string, options: WaitOptions = noOptions): Promise<boolean> {
+  async dropIndex(name: string, options?: WaitOptions): Promise<boolean> {
     checkArgument('name', name, string)
     const set = this.#set ?? new IndexSet(this.#kv, this.#format, [])
-    return dropIndexes(
-      this.#kv,
-      set.root,
-      (record) => record.name === name,
-      checkOptions(optionTable.dropIndex, options),
-    )
+    return dropIndexes(this.#kv, set.root, (record) => record.name === name, checkOptions(waitShape, options))
   }
 
   /**
@@ -392,8 +392,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     return this.#format.decode(entry)
   }
 
-  #scanOptions(options: ViewScanOptions<Key>): ScanOptions {
-    const shape = this.#format.hasParts ? optionTable.partsScan : optionTable.viewScan
+  #scanOptions(options?: ViewScanOptions<Key>): ScanOptions {
+    const shape = this.#format.hasParts ? kvShapes.partsScan : kvShapes.viewScan
     return this.#format.withPrefix(checkOptions(shape, options))
   }
 
@@ -414,7 +414,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const { bytes, checkUpdate, isConverted } = this.#format.prepare(value)
     // A condition on the current value shows that the caller has read it.
     if (isConverted && checkUpdate && (options?.ifRevision || options?.ifVersion))
-      return this.#putChecked(own, bytes, checkUpdate, checkOptions(optionTable.put, options, own))
+      return this.#putChecked(own, bytes, checkUpdate, checkOptions(kvShapes.put, options))
     return this.#writes.put(own, bytes, options)
   }
 
@@ -456,11 +456,13 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     change: (
       current: ViewEntry<Value, Key> | undefined,
     ) => Input | null | undefined | Promise<Input | null | undefined>,
-    options?: FenceOptions & LifetimeOptions,
+    options?: UpdateOptions,
   ): Promise<ViewEntry<Value, Key> | undefined> {
     checkArgument('change', change, callback)
-    const changed = async (current: KeyValue | undefined) =>
-      this.#encodeChange(await change(this.#format.decodeFound(current)), current, change)
+    const changed = async (current: KeyValue | undefined) => {
+      const given = this.#format.decodeFound(current)
+      return this.#encodeChange(await change(given), current, given, change)
+    }
     return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
   }
 
@@ -476,14 +478,15 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     change: (
       current: readonly (ViewEntry<Value, Key> | undefined)[],
     ) => ViewChanges<Input> | Promise<ViewChanges<Input>>,
-    options?: FenceOptions & LifetimeOptions,
+    options?: UpdateOptions,
   ): Promise<(ViewEntry<Value, Key> | undefined)[]> {
     checkArgument('keys', keys, list)
     checkArgument('change', change, callback)
     const changed = async (current: readonly (KeyValue | undefined)[]) => {
-      const values = await change(current.map((entry) => this.#format.decodeFound(entry)))
+      const given = current.map((entry) => this.#format.decodeFound(entry))
+      const values = await change([...given])
       checkArgument('the result of change', values, list)
-      return values.map((value, at) => this.#encodeChange(value, current[at], change))
+      return Array.from(values, (value, at) => this.#encodeChange(value, current[at], given[at], change))
     }
     const own = keys.map((key) => this.#format.keyOf(key))
     return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
@@ -492,8 +495,11 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   #encodeChange(
     value: Input | null | undefined,
     current: KeyValue | undefined,
+    given: ViewEntry<Value, Key> | undefined,
     change: object,
   ): Uint8Array | null | undefined {
+    if (value === undefined && !isDeepStrictEqual(given?.value, this.#format.decodeFound(current)?.value))
+      throw changedInPlaceError()
     if (value == null) return value as null | undefined
     const { bytes, checkUpdate } = this.#format.prepare(value)
     if (checkUpdate !== undefined && !ignoresArguments(change)) checkUpdate(current?.value)
@@ -508,9 +514,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)
-      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Input, Key> & { delete: Key }>
-      if (put !== undefined)
-        return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Input), ttlMs, lease }
+      const { put, delete: deleted, value } = operation as Partial<ViewPut<Input, Key> & { delete: Key }>
+      if (put !== undefined) return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Input) }
       // The store reports an operation that is neither a put nor a delete.
       return deleted === undefined
         ? (operation as BatchOperation)
@@ -533,7 +538,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /** Like `kv.touch`: replaces a key's expiry, and resolves to whether the key existed. */
-  async touch(key: Key, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
+  async touch(key: Key, options: FenceOptions & LifetimeOptions): Promise<boolean> {
     return this.#writes.touch(this.#format.keyOf(key), options)
   }
 
@@ -543,23 +548,23 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
-  scan(options: ViewScanOptions<Key> & UnreadableOptions<Key> = {}): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
-    const shape = this.#format.hasParts ? optionTable.partsValueScan : optionTable.valueScan
+  scan(options?: ViewScanOptions<Key> & UnreadableOptions<Key>): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    const shape = this.#format.hasParts ? kvShapes.partsValueScan : kvShapes.valueScan
     return this.#format.decodeScan(this.#kv, () => checkOptions(shape, options))
   }
 
   /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
-  async *keys(options: ViewScanOptions<Key> = {}): AsyncGenerator<Key, void, void> {
+  async *keys(options?: ViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
     for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
   }
 
   /** Like `kv.values`: iterates over the decoded values. */
-  async *values(options: ViewScanOptions<Key> & UnreadableOptions<Key> = {}): AsyncGenerator<Value, void, void> {
+  async *values(options?: ViewScanOptions<Key> & UnreadableOptions<Key>): AsyncGenerator<Value, void, void> {
     for await (const { value } of this.scan(options)) yield value
   }
 
   /** Like `kv.count`: counts the keys of the view, or of a range within it. */
-  async count(options: ViewScanOptions<Key> = {}): Promise<number> {
+  async count(options?: ViewScanOptions<Key>): Promise<number> {
     return this.#kv.count(this.#scanOptions(options))
   }
 
@@ -572,21 +577,33 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * const second = await users.page({ limit: 1, cursor: first.next })
    * console.log(first.entries[0]?.key, second.entries[0]?.key) // ada bob
    */
-  async page(
-    options: PageOptions<Key> & UnreadableOptions<Key> & ReadOptions = noOptions,
-  ): Promise<Page<ViewEntry<Value, Key>>> {
-    return readViewPage(this.#kv, this.#format, checkOptions(optionTable.page, options))
+  async page(options?: PageOptions<Key> & UnreadableOptions<Key> & ReadOptions): Promise<Page<ViewEntry<Value, Key>>> {
+    return readViewPage(this.#kv, this.#format, checkOptions(kvShapes.page, options))
   }
 
   /**
-   * Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. It
-   * treats an undefined prefix or bound as `kv.clear` does.
+   * Deletes the keys of a range within the view, and resolves to the number deleted. It is not atomic.
+   *
+   * @throws InvalidArgumentError if the range, one of its bounds or `limit` is undefined; if the range covers keys whose
+   * parts have another type than its bounds; or if there is no range and the view's prefix ends in a letter or digit, so
+   * that `tenant1` would take the keys of `tenant10`.
+   * @example
+   * await users.clear({ prefix: 'guest-' })
    */
-  async clear(options: ViewClearOptions<Key> = {}): Promise<number> {
-    const range = this.#format.withPrefix(
-      checkOptions(this.#format.hasParts ? optionTable.partsClear : optionTable.clear, options),
+  clear(options: ViewClearOptions<Key>): Promise<number>
+  /** Deletes all keys of the view, and resolves to the number deleted. */
+  clear(): Promise<number>
+  async clear(rawOptions?: ViewClearOptions<Key>): Promise<number> {
+    const format = this.#format
+    if (arguments.length > 0 && rawOptions === undefined)
+      throw new InvalidArgumentError('The range of clear() is undefined: to delete the whole view, pass no argument')
+    const options = takeOptions<ViewClearOptions<Key>>(
+      format.hasParts ? kvShapes.partsClear : kvShapes.clear,
+      rawOptions,
     )
-    checkSelectors(options, 'view')
+    if (!Object.keys(kvRange).some((name) => name in options)) format.checkWholeDeletion('clear()')
+    const range = format.withPrefix(withCopiedFence(options)) as ClearOptions
+    if (format.hasParts) await checkCoveredTypes(this.#kv, format, options)
     return this.#writes.clear(range)
   }
 
@@ -595,16 +612,19 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * `kv.clear({ prefix })`, and resolves to the number of deleted keys. After a failure, call it again. A value that is
    * written meanwhile may remain, with its indexes. `timeoutMs` applies to each step separately.
    *
+   * @throws InvalidArgumentError if the prefix ends in a letter or digit, so that `tenant1` would take `tenant10`.
    * @example
    * await kv.view('tenants/acme/').destroy()
    */
-  async destroy(options: WaitOptions = noOptions): Promise<number> {
-    return this.#kv.clear({ ...checkOptions(optionTable.dropIndex, options), prefix: this.prefix })
+  async destroy(options?: WaitOptions): Promise<number> {
+    const wait = checkOptions(waitShape, options)
+    this.#format.checkWholeDeletion('destroy()')
+    return this.#kv.clear({ ...wait, prefix: this.prefix })
   }
 
   /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */
-  watch(watchOptions: ViewWatchOptions<Key> = {}): ViewWatch<Value, Key> {
-    const shape = this.#format.hasParts ? optionTable.partsWatch : optionTable.viewWatch
+  watch(watchOptions?: ViewWatchOptions<Key>): ViewWatch<Value, Key> {
+    const shape = this.#format.hasParts ? kvShapes.partsWatch : kvShapes.viewWatch
     const { key, onUnreadable, ...options } = checkOptions(shape, watchOptions)
     const watch = this.#kv.watch(
       key === undefined
@@ -629,8 +649,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    *   if (event.type === 'loaded') break // A service would go on.
    * }
    */
-  follow(options: FollowOptions<Key> = noOptions): ViewFollower<Value, Key> {
-    const { bookmarks, cursor, signal, onUnreadable } = checkOptions(optionTable.follow, options)
+  follow(rawOptions?: FollowOptions<Key>): ViewFollower<Value, Key> {
+    const options = checkOptions(kvShapes.follow, rawOptions)
+    const { bookmarks, cursor, signal, onUnreadable } = options
     const range = this.#followedRange(options)
     const source: FollowSource<Value, Key> = {
       runtime: runtimeOf(this.#kv),
@@ -658,8 +679,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * console.log(copy.get('ada')?.name)
    * await copy.close()
    */
-  async mirror(rawOptions: MirrorOptions<Key> = noOptions): Promise<Mirror<Value, Key>> {
-    const options = checkOptions(optionTable.mirror, rawOptions)
+  async mirror(rawOptions?: MirrorOptions<Key>): Promise<Mirror<Value, Key>> {
+    const options = checkOptions(kvShapes.mirror, rawOptions)
     return openMirror(this.#kv, this.#format, this.#followedRange(options), options)
   }
 

@@ -2,6 +2,7 @@
 
 import { toBytes, toLatin1 } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
+import { withoutUndefined } from '../base/options/options.js'
 import { printableKey } from '../base/printable.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../kv/kv.js'
@@ -24,8 +25,9 @@ export async function writeAtomically(kv: KV, writes: readonly Write[], options:
   }
   const { succeeded } = await kv.txn({ if: conditions, then: operations }, options)
   if (succeeded) return
+  const { signal, timeoutMs } = options
   // Find the failed condition with separate reads, because all of the values together may not fit in one response.
-  for (const condition of conditions) checkCondition(condition, await kv.get(condition.key, options))
+  for (const condition of conditions) checkCondition(condition, await kv.get(condition.key, { signal, timeoutMs }))
   throw conditionFailed(undefined, 0, 0)
 }
 
@@ -46,7 +48,8 @@ export async function writeAcrossShards(kv: KV, writes: readonly Write[], option
     const entries = await tx.getMany(conditions.map(({ key }) => key))
     for (const [at, condition] of conditions.entries()) checkCondition(condition, entries[at])
     for (const operation of operations) {
-      if ('put' in operation) tx.put(operation.put, operation.value, { ttlMs: operation.ttlMs, lease: operation.lease })
+      if ('put' in operation)
+        tx.put(operation.put, operation.value, withoutUndefined({ ttlMs: operation.ttlMs, lease: operation.lease }))
       else tx.delete(operation.delete)
     }
   }, options)

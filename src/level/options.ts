@@ -24,7 +24,7 @@ export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V>
    * Without `spread`, the prefix must contain a `{tag}`. The tag keeps the database and its sublevels in one shard, so
    * that every batch is atomic. With `spread`, the prefix must not contain a `{`.
    */
-  readonly prefix?: string | Uint8Array | undefined
+  readonly prefix?: string | Uint8Array
   /**
    * Spreads the keys over all shards, for more data or throughput than one shard can handle. Only keys with the same
    * `{tag}` are then guaranteed to share a shard. Default: false.
@@ -48,7 +48,7 @@ export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V>
    * The fence of writes that do not specify their own, for a database with a single writer. A lock handle's `guard()`
    * returns one. Default: no fence.
    */
-  readonly fence?: Fence | undefined
+  readonly fence?: Fence
   /**
    * What `open()` waits for: `store` (the default) waits until the store serves a read, and `nothing` does not wait.
    */

@@ -25,20 +25,18 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { store } from '../base/options/option-kinds.js'
 import {
   checkArgument,
-  checkLevelOperation,
+  checkPart,
+  checkSurplus,
   noOptions,
-  optionTable,
-  pickOptions,
   type ShapeOf,
+  withoutUndefined,
 } from '../base/options/options.js'
-import { rememberOptions } from '../base/options/refusals.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../kv/kv.js'
 import { opensTag, tagOf } from '../kv/sharding.js'
 import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
-import { checkedLevelMethods } from './ignored-arguments.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
+import { isOfOtherPackage, levelShapes, pickOptions } from './option-shapes.js'
 import type {
   LevelBatchOptions,
   LevelClearOptions,
@@ -115,7 +113,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   constructor(kv: KV, options: QuorateLevelOptions<KDefault, VDefault> = noOptions) {
     checkSurplus('new QuorateLevel', 2, arguments)
     checkArgument('kv', kv, store)
-    pickOptions<Omit<QuorateLevelOptions<KDefault, VDefault>, keyof AbstractOpenOptions>>(optionTable.level, options)
+    pickOptions<Omit<QuorateLevelOptions<KDefault, VDefault>, keyof AbstractOpenOptions>>(levelShapes.level, options)
     const {
       prefix,
       spread = false,
@@ -157,7 +155,6 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     this.#defaults = { consistency, timeoutMs }
     this.#fence = fence
     this.#waitFor = waitFor
-    rememberOptions(this, options)
   }
 
   /** Returns an iterator over all entries, in key order. It does not read from a point-in-time snapshot. */
@@ -196,7 +193,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** @internal */
   async _open(options: AbstractOpenOptions): Promise<void> {
-    pickOptions(optionTable.levelOpen, options)
+    pickOptions(levelShapes.levelOpen, options)
     // Without a quorum this read fails, and its error becomes the cause of LEVEL_DATABASE_NOT_OPEN.
     if (this.#waitFor === 'store') await this.#kv.get(this.#prefix, { timeoutMs: this.#defaults.timeoutMs })
   }
@@ -222,12 +219,12 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   }
 
   /** Picks the options that the store understands, and fills in the database's defaults. */
-  #readOptions(options: ReadOptions, keys?: unknown): ReadOptions {
+  #readOptions(options: ReadOptions): ReadOptions {
     const {
       consistency = this.#defaults.consistency,
       timeoutMs = this.#defaults.timeoutMs,
       ...rest
-    } = pickOptions<ReadOptions>(optionTable.levelRead, options, keys)
+    } = pickOptions<ReadOptions>(levelShapes.levelRead, options)
     return { consistency, timeoutMs, ...rest }
   }
 
@@ -238,22 +235,20 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   /** @internal */
   _get(key: Uint8Array, options: ReadOptions): Promise<Buffer | undefined> {
     const own = this.#keyOf(key)
-    return this.#run(options, async () => bytesOf(await this.#kv.get(own, this.#readOptions(options, own))))
+    return this.#run(options, async () => bytesOf(await this.#kv.get(own, this.#readOptions(options))))
   }
 
   /** @internal */
   _getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(Buffer | undefined)[]> {
     const mapped = keys.map((key) => this.#keyOf(key))
-    return this.#run(options, async () =>
-      (await this.#kv.getMany(mapped, this.#readOptions(options, mapped))).map(bytesOf),
-    )
+    return this.#run(options, async () => (await this.#kv.getMany(mapped, this.#readOptions(options))).map(bytesOf))
   }
 
   /** @internal */
   async _has(key: Uint8Array, options: ReadOptions): Promise<boolean> {
     const own = this.#keyOf(key)
     // Reading the TTL avoids transferring the value.
-    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(own, this.#readOptions(options, own)))
+    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(own, this.#readOptions(options)))
     return ttlMs !== undefined
   }
 
@@ -263,29 +258,25 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   }
 
   /** Picks the options of a write, and fills in the database's defaults. */
-  #writeOptions(shape: ShapeOf<FenceOptions>, options: object, keys?: unknown): PutOptions {
+  #writeOptions(shape: ShapeOf<FenceOptions>, options: object): PutOptions {
     const {
       timeoutMs = this.#defaults.timeoutMs,
       fence = this.#fence,
       ...rest
-    } = pickOptions<FenceOptions>(shape, options, keys)
-    return { timeoutMs, fence, ...rest }
+    } = pickOptions<FenceOptions>(shape, options)
+    return { timeoutMs, ...(fence && { fence }), ...rest }
   }
 
   /** @internal */
   async _put(key: Uint8Array, value: Uint8Array, options: PutOptions): Promise<void> {
     const own = this.#keyOf(key)
-    await this.#run(options, async () =>
-      this.#kv.put(own, value, this.#writeOptions(optionTable.levelPut, options, own)),
-    )
+    await this.#run(options, async () => this.#kv.put(own, value, this.#writeOptions(levelShapes.levelPut, options)))
   }
 
   /** @internal */
   async _del(key: Uint8Array, options: WriteOptions): Promise<void> {
     const own = this.#keyOf(key)
-    await this.#run(options, async () =>
-      this.#kv.delete(own, this.#writeOptions(optionTable.levelDelete, options, own)),
-    )
+    await this.#run(options, async () => this.#kv.delete(own, this.#writeOptions(levelShapes.levelDelete, options)))
   }
 
   /** @internal */
@@ -294,9 +285,9 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       const writes = operations.map((operation) => this.#writeOf(operation, options.fence))
       const parts = this.#crossShardBatch === 'split' ? splitByTag(writes) : [writes]
       const write = this.#crossShardBatch === 'atomic' ? writeAcrossShards : writeAtomically
-      const { signal, timeoutMs, fence } = this.#writeOptions(optionTable.levelBatch, options)
+      const { signal, timeoutMs, fence } = this.#writeOptions(levelShapes.levelPut, options)
       const outcomes = await Promise.allSettled(
-        parts.map((part) => write(this.#kv, part, { signal, timeoutMs, fence })),
+        parts.map((part) => write(this.#kv, part, withoutUndefined({ signal, timeoutMs, fence }))),
       )
       for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason
     })
@@ -304,7 +295,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   #writeOf(encoded: EncodedOperation, fence: Fence | undefined): Write {
     const key = this.#keyOf(encoded.key)
-    checkLevelOperation(encoded, key)
+    checkPart<object>(levelShapes.levelOperation, encoded, 'an operation', isOfOtherPackage)
     if (encoded.fence !== fence)
       throw new InvalidArgumentError(
         'A batch can have only one `fence`: pass it in the options of the batch, not on an operation',
@@ -318,8 +309,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
           throw new InvalidArgumentError(`Expected \`${name}\` to be an integer of at least 0, got ${count}`)
     return {
       key,
-      operation: type === 'put' ? { put: key, value: value!, ttlMs, lease } : { delete: key },
-      condition: isConditional ? { key, version: ifVersion, revision: ifRevision } : null,
+      operation: type === 'put' ? { put: key, value: value!, ttlMs, ...(lease && { lease }) } : { delete: key },
+      condition: isConditional ? { key, ...withoutUndefined({ version: ifVersion, revision: ifRevision }) } : null,
     }
   }
 
@@ -332,8 +323,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   async _clear(options: EncodedRange & WaitOptions): Promise<void> {
     const { reverse, limit } = options
     await this.#run(options, async () => {
-      const { signal, timeoutMs, fence } = this.#writeOptions(optionTable.levelClear, options)
-      const writeOptions = { signal, timeoutMs, fence }
+      const { signal, timeoutMs, fence } = this.#writeOptions(levelShapes.levelClear, options)
+      const writeOptions = withoutUndefined({ signal, timeoutMs, fence })
       const range = {
         ...rangeWithin(this.#prefix, options),
         reverse,
@@ -358,7 +349,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   ): LevelIterator<this, KDefault, VDefault> {
     try {
       const { consistency, timeoutMs, signal, onPosition } = pickOptions<ReadOptions>(
-        optionTable.levelIterator,
+        levelShapes.levelIterator,
         options,
       )
       const readOptions = this.#readOptions({ consistency, timeoutMs, signal, onPosition })
@@ -372,8 +363,6 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     }
   }
 }
-
-checkedLevelMethods(QuorateLevel.prototype)
 
 /** @internal */
 type Implements<Api, _Implementation extends Api> = Api

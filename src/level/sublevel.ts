@@ -7,10 +7,8 @@
  */
 
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
-import { optionTable, pickOptions } from '../base/options/options.js'
-import { rememberedOptions, rememberOptions } from '../base/options/refusals.js'
 import type { PutOptions } from '../kv/kv.js'
-import { checkedLevelMethods } from './ignored-arguments.js'
+import { levelShapes, pickOptions } from './option-shapes.js'
 import { checkedRange } from './range-options.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
@@ -20,18 +18,10 @@ interface PrivateSublevel {
   _batch(operations: readonly object[], options: PutOptions): Promise<void>
 }
 
-const clearedOperationOptions: PutOptions = {
-  ttlMs: undefined,
-  lease: undefined,
-  ifVersion: undefined,
-  ifRevision: undefined,
-}
-
 export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | string, unknown, unknown> {
   constructor(parent: AnyLevel, name: string, options: object) {
-    pickOptions(optionTable.sublevel, options, parent)
+    pickOptions(levelShapes.sublevel, options)
     super(parent, name, options)
-    rememberOptions(this, rememberedOptions(parent))
   }
 
   override iterator(options?: object): never {
@@ -53,7 +43,8 @@ export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | s
   /** @internal */
   _batch(operations: readonly object[], options: PutOptions): Promise<void> {
     const { _batch } = AbstractSublevel.prototype as unknown as PrivateSublevel
-    return _batch.call(this, operations, { ...options, ...clearedOperationOptions })
+    const { ttlMs: _ttlMs, lease: _lease, ifVersion: _ifVersion, ifRevision: _ifRevision, ...others } = options
+    return _batch.call(this, operations, others)
   }
 
   /** @internal */
@@ -61,5 +52,3 @@ export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | s
     return new Sublevel(this as unknown as AnyLevel, name, options)
   }
 }
-
-checkedLevelMethods(Sublevel.prototype)

@@ -7,9 +7,8 @@
 
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { store } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { store, waitShape } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSurplus, noOptions } from '../base/options/options.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 
 /** Checks fencing tokens on behalf of a resource that cannot check them itself. Create one with `createFence`. */
@@ -45,7 +44,7 @@ export function createFence(kv: KV, resource: string): TokenFence {
   return {
     async check(token, rawOptions = noOptions) {
       checkSurplus('fence.check', 2, arguments)
-      const options = checkOptions(optionTable.wait, rawOptions)
+      const options = checkOptions(waitShape, rawOptions)
       if (typeof token !== 'bigint')
         throw new InvalidArgumentError(
           `Expected \`token\` to be a lock's fencing token (a bigint), got ${describe(token)}`,

@@ -8,13 +8,24 @@
  */
 
 import { detached } from '../base/detached.js'
-import { InvalidArgumentError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
-import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { checkOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
-import type { DeleteResult, Fence, KeyLike, KV, PutOptions, ValueLike, WriteOptions, WriteResult } from '../kv/kv.js'
-import { hasTag } from '../kv/sharding.js'
+import type { Runtime } from '../base/runtime.js'
+import { waitFor } from '../base/signals.js'
+import type {
+  DeleteResult,
+  Fence,
+  KeyLike,
+  KV,
+  PutOptions,
+  ValueLike,
+  WaitOptions,
+  WriteOptions,
+  WriteResult,
+} from '../kv/kv.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
+import { lockShapes } from './option-shapes.js'
 import type { EmitEvent, Session, SessionHandle } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'
 
@@ -28,6 +39,7 @@ export interface Grant {
 /** The state that all handles of one `Locks` object share. */
 export interface HandleContext {
   readonly kv: KV
+  readonly runtime: Runtime
   /** The prefix of all lock keys. */
   readonly prefix: string
   readonly emit: EmitEvent
@@ -85,22 +97,19 @@ export class HeldLock implements LockHandle, SessionHandle {
   }
 
   guard(): Fence {
-    if (hasTag(this.#context.prefix + this.name)) return { key: this.key, revision: Number(this.token) }
-    throw new InvalidArgumentError(
-      `Lock "${this.name}" has no guard: give it a name with a {tag} that the guarded keys share, such as "{order 7}"`,
-    )
+    return { key: this.key, revision: Number(this.token) }
   }
 
-  async put(key: KeyLike, value: ValueLike, options: Omit<PutOptions, 'fence'> = noOptions): Promise<WriteResult> {
+  async put(key: KeyLike, value: ValueLike, options?: Omit<PutOptions, 'fence'>): Promise<WriteResult> {
     return this.#context.kv.put(key, value, {
-      ...checkOptions(optionTable.guardedPut, options, key),
+      ...checkOptions(lockShapes.guardedPut, options),
       fence: this.guard(),
     })
   }
 
-  async delete(key: KeyLike, options: Omit<WriteOptions, 'fence'> = noOptions): Promise<DeleteResult> {
+  async delete(key: KeyLike, options?: Omit<WriteOptions, 'fence'>): Promise<DeleteResult> {
     return this.#context.kv.delete(key, {
-      ...checkOptions(optionTable.guardedDelete, options, key),
+      ...checkOptions(lockShapes.guardedDelete, options),
       fence: this.guard(),
     })
   }
@@ -118,7 +127,11 @@ export class HeldLock implements LockHandle, SessionHandle {
     return this.#lostError
   }
 
-  release(): Promise<ReleaseResult> {
+  release(options?: WaitOptions): Promise<ReleaseResult> {
+    return waitFor(() => this.#releaseOnce(), options, this.#context.runtime, `Lock "${this.name}" was not released`)
+  }
+
+  #releaseOnce(): Promise<ReleaseResult> {
     // Check the clocks first, so that a loss that nobody has noticed yet is reported too.
     void this.#hasSessionEnded
     this.#released ??= this.#release()

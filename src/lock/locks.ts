@@ -9,18 +9,22 @@ import { CallWindow } from '../base/call-window.js'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { describe } from '../base/options/messages.js'
-import { callback as isCallback, store } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { rememberOptions, scopeMark } from '../base/options/refusals.js'
+import { store, waitShape, work } from '../base/options/option-kinds.js'
+import {
+  checkArgument,
+  checkFinished,
+  checkOptions,
+  checkSurplus,
+  noOptions,
+  takeOptions,
+} from '../base/options/options.js'
 import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
-import { queueMicrotask, runtimeOf } from '../base/runtime.js'
-import { linkSignals, sharedController } from '../base/signals.js'
+import { queueMicrotask, type Runtime, runtimeOf } from '../base/runtime.js'
+import { linkSignals, sharedController, unlessAborted, waitFor } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { traced } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { hasTag } from '../kv/sharding.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
 import { LockTimeoutError } from './errors.js'
@@ -28,6 +32,7 @@ import { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { Interrupt } from './interrupt.js'
 import { LockMetrics } from './lock-metrics.js'
+import { lockShapes } from './option-shapes.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
 import { SharedQueues } from './shared-queue.js'
@@ -66,12 +71,12 @@ const defaultCloseTimeoutMs = 2_000
 export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
   checkSurplus('createLocks', 2, arguments)
   checkArgument('kv', kv, store)
-  return new KVLocks(kv, takeOptions(optionTable.locks, options))
+  return new KVLocks(kv, takeOptions(lockShapes.locks, options))
 }
 
 /** Creates the locks of a node or a local store, which exports their waits as metrics. */
 export function createNodeLocks(kv: KV, options: LocksOptions): Locks & { readonly metrics: LockMetrics } {
-  return new KVLocks(kv, takeOptions(optionTable.locks, options))
+  return new KVLocks(kv, takeOptions(lockShapes.locks, options))
 }
 
 /** What is being acquired: a lock, or one permit of a semaphore. */
@@ -112,7 +117,6 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
         inBackground(task.finally(() => this.#tasks.delete(task)))
       },
     }
-    rememberOptions(this, { ...options, prefix })
   }
 
   #session(ttlMs: number): Session {
@@ -136,16 +140,16 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     if (emitter.listenerCount(event) > 0) queueMicrotask(() => emitter.emit(event, ...data))
   }
 
-  acquire(name: string, options: AcquireOptions = noOptions): Promise<LockHandle> {
+  acquire(name: string, options?: AcquireOptions): Promise<LockHandle> {
     return this.#wait({ name }, options)
   }
 
-  tryAcquire(name: string, options: AcquireOptions = noOptions): Promise<LockHandle | null> {
+  tryAcquire(name: string, options?: AcquireOptions): Promise<LockHandle | null> {
     return this.#try({ name }, options)
   }
 
-  async #wait(target: Target, rawOptions: AcquireOptions): Promise<HeldLock> {
-    const options = checkOptions(optionTable.acquire, rawOptions, this)
+  async #wait(target: Target, rawOptions?: AcquireOptions): Promise<HeldLock> {
+    const options = checkOptions(lockShapes.acquire, rawOptions)
     const { name } = target
     const { timeoutMs } = options
     const timeout = (cause?: unknown) =>
@@ -167,8 +171,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return handle
   }
 
-  async #try(target: Target, rawOptions: AcquireOptions): Promise<LockHandle | null> {
-    const options = checkOptions(optionTable.acquire, rawOptions, this)
+  async #try(target: Target, rawOptions?: AcquireOptions): Promise<LockHandle | null> {
+    const options = checkOptions(lockShapes.acquire, rawOptions)
     const timeoutMs = options.timeoutMs === 0 ? defaultTryTimeoutMs : (options.timeoutMs ?? defaultTryTimeoutMs)
     return this.#acquire(target, options, false, timeoutMs, ({ isWritingEntry }) => {
       const why = this.#context.kv.whyWaiting?.()
@@ -229,8 +233,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     }
   }
 
-  async acquireAll(names: readonly string[], rawOptions: AcquireOptions = noOptions): Promise<LockGroup> {
-    const { timeoutMs, ...options } = checkOptions(optionTable.acquire, rawOptions, this)
+  async acquireAll(names: readonly string[], rawOptions?: AcquireOptions): Promise<LockGroup> {
+    const { timeoutMs, ...options } = checkOptions(lockShapes.acquire, rawOptions)
     if (!Array.isArray(names)) throw new InvalidArgumentError(`Expected an array of lock names, got ${describe(names)}`)
     for (const name of names) checkName(name)
     checkTimeout(timeoutMs)
@@ -246,7 +250,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
         // Start again: reacquiring a lost lock while holding later ones would break the order that prevents deadlocks.
         if (!handles.every(({ held }) => held)) await releaseAll()
       }
-      return new HeldGroup(handles)
+      return new HeldGroup(handles, runtime)
     } catch (error) {
       await releaseAll()
       throw error
@@ -258,10 +262,10 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   async #run<T>(target: Target, rawOptions: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
-    const { onLost = 'reject', ...options } = checkOptions(optionTable.run, rawOptions, this)
+    const { onLost = 'reject', ...options } = checkOptions(lockShapes.run, rawOptions)
     if (onLost !== 'reject' && onLost !== 'ignore')
       throw new InvalidArgumentError(`Expected \`onLost\` to be "reject" or "ignore", got ${describe(onLost)}`)
-    checkArgument('callback', callback, isCallback)
+    checkArgument('callback', callback, work)
     const handle = await this.#wait(target, options)
     // Closing has given the lock away if it came between the grant and this line.
     this.#closed.signal.throwIfAborted()
@@ -273,7 +277,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     let value: T
     let result: ReleaseResult
     try {
-      value = await callback(handle)
+      value = checkFinished(await callback(handle), 'The function of the lock')
     } finally {
       running.isRunning = false
       changes.wakeAll()
@@ -315,8 +319,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       },
       async run(callback, options = noOptions) {
         checkSurplus('lock.run', 2, arguments)
-        checkArgument('callback', callback, isCallback)
-        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle, locks.#context.prefix))))
+        checkArgument('callback', callback, work)
+        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle))))
       },
       inspect(options = noOptions) {
         checkSurplus('lock.inspect', 1, arguments)
@@ -327,39 +331,39 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
 
   election(name: string): Election {
     checkName(name)
-    return new LockElection(name, this)
+    return new LockElection(name, this, this.#context.runtime)
   }
 
   /** Fills in the options of a read: by default it has a timeout, and aborts when these locks are closed. */
-  #readOptions(rawOptions: WaitOptions): WaitOptions {
-    const { signal = this.#closed.signal, timeoutMs = defaultTryTimeoutMs } = checkOptions(optionTable.wait, rawOptions)
+  #readOptions(rawOptions?: WaitOptions): WaitOptions {
+    const { signal = this.#closed.signal, timeoutMs = defaultTryTimeoutMs } = checkOptions(waitShape, rawOptions)
     this.#closed.signal.throwIfAborted()
     return { signal, timeoutMs }
   }
 
-  async inspect(name: string, options: WaitOptions = noOptions): Promise<LockInspection> {
+  async inspect(name: string, options?: WaitOptions): Promise<LockInspection> {
     checkName(name)
     return inspectLock(this.#context, name, this.#readOptions(options))
   }
 
-  async list(rawOptions: ListOptions = noOptions): Promise<LockInspection[]> {
-    const { prefix = '', ...options } = checkOptions(optionTable.listLocks, rawOptions)
+  async list(rawOptions?: ListOptions): Promise<LockInspection[]> {
+    const { prefix = '', ...options } = checkOptions(lockShapes.listLocks, rawOptions)
     return listLocks(this.#context, prefix, this.#readOptions(options))
   }
 
   watch(
     name: string,
-    options: { readonly signal?: AbortSignal | undefined } = noOptions,
+    options?: { readonly signal?: AbortSignal | undefined },
   ): AsyncGenerator<LockInspection, void, void> {
     return untilLeft((left) => this.#watch(name, options, left))
   }
 
   async *#watch(
     name: string,
-    rawOptions: { readonly signal?: AbortSignal | undefined },
+    rawOptions: { readonly signal?: AbortSignal | undefined } | undefined,
     left: AbortSignal,
   ): AsyncGenerator<LockInspection, void, void> {
-    const { signal } = checkOptions(optionTable.watchLock, rawOptions)
+    const { signal } = checkOptions(lockShapes.watchLock, rawOptions)
     checkName(name)
     const shutdown = this.#work.watching.signal
     const stop = linkSignals([signal, left, this.#closed.signal, shutdown])
@@ -372,7 +376,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     }
   }
 
-  async forceRelease(name: string, token: bigint, options: WaitOptions = noOptions): Promise<boolean> {
+  async forceRelease(name: string, token: bigint, options?: WaitOptions): Promise<boolean> {
     if (typeof token !== 'bigint')
       throw new InvalidArgumentError(
         `Expected \`token\` to be the holder's fencing token (a bigint), got ${describe(token)}`,
@@ -381,14 +385,15 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return releaseByToken(this.#context, name, token, this.#readOptions(options))
   }
 
-  async close(options: { readonly timeoutMs?: number } = noOptions): Promise<void> {
-    const { timeoutMs = defaultCloseTimeoutMs } = checkOptions(optionTable.closeLocks, options)
+  async close(options?: WaitOptions): Promise<void> {
+    const { signal, timeoutMs = defaultCloseTimeoutMs } = checkOptions(waitShape, options)
     checkTimeout(timeoutMs)
     if (!this.#closed.signal.aborted) {
       this.#closed.abort(new ClosedError('The locks are closed'))
       for (const session of this.#sessions.values()) this.#context.trackTask(session.close())
     }
-    await waitAtMost(this.#context.runtime, timeoutMs, this.#waitForTasks())
+    const closed = waitAtMost(this.#context.runtime, timeoutMs, this.#waitForTasks())
+    await (signal === undefined ? closed : unlessAborted(closed, signal))
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -408,27 +413,19 @@ function checkTimeout(timeoutMs: number | undefined): void {
 }
 
 /**
- * Builds the argument of a `run` callback. Callers may spread it, and a copy that lacked `guard` would write without a
- * fence. Only for a lock without a tag is `guard` not enumerable, because reading it throws.
- *
- * Reading `fence` throws too: if it were undefined, the slip `{ fence: scope.fence }` would be an unfenced write.
+ * Builds the argument of a `run` callback. Reading `fence` throws, because another system would take an undefined token
+ * for none.
  */
-function scopeOf(handle: LockHandle, prefix: string): RunScope {
+function scopeOf(handle: LockHandle): RunScope {
   const scope = {
-    [scopeMark]: true,
     token: handle.token,
-    get guard() {
-      return handle.guard()
-    },
+    guard: handle.guard(),
     get signal() {
       return handle.signal
     },
     handle,
   }
-  return Object.defineProperties(scope, {
-    guard: { enumerable: hasTag(prefix + handle.name) },
-    fence: { get: refuseFence },
-  })
+  return Object.defineProperty(scope, 'fence', { get: refuseFence })
 }
 
 function refuseFence(): never {
@@ -441,8 +438,10 @@ function refuseFence(): never {
 class HeldGroup implements LockGroup {
   readonly handles: readonly LockHandle[]
   readonly signal: AbortSignal
+  readonly #runtime: Runtime
 
-  constructor(handles: readonly LockHandle[]) {
+  constructor(handles: readonly LockHandle[], runtime: Runtime) {
+    this.#runtime = runtime
     this.handles = handles
     // The link needs no release: the handles, and so their signals, live exactly as long as the group.
     const lost = linkSignals(handles.map(({ signal }) => signal))
@@ -454,8 +453,9 @@ class HeldGroup implements LockGroup {
     return this.handles.every(({ held }) => held)
   }
 
-  async release(): Promise<ReleaseResult> {
-    const results = await Promise.all(this.handles.map((handle) => handle.release()))
+  async release(options?: WaitOptions): Promise<ReleaseResult> {
+    const releaseAll = () => Promise.all(this.handles.map((handle) => handle.release()))
+    const results = await waitFor(releaseAll, options, this.#runtime, 'The locks were not released')
     return results.find(({ released }) => !released) ?? { released: true }
   }
 

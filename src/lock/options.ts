@@ -8,7 +8,7 @@ import { defaultPrefix } from './queue-entries.js'
 /** The options of `createLocks`, and the `locks` option of a node or a local store. */
 export interface LocksOptions {
   /** The prefix of all lock keys. Default: `quorate/lock/`. */
-  readonly prefix?: string | undefined
+  readonly prefix?: string
   /**
    * The TTL of the lease, in milliseconds. It is a shorter way to set `session.ttlMs`, and is ignored if both are set.
    * Default: 15,000.

@@ -84,8 +84,8 @@ export interface LockHandle extends AsyncDisposable {
    * Returns a fence for writes to the keys that the lock protects. Once this grant has been released, lost or taken
    * over, the store rejects such writes with `ConditionFailedError` (code `FENCED`), however late they arrive.
    *
-   * The keys must be in the lock's shard, so they must have the same `{tag}` as the lock's name. Throws
-   * `InvalidArgumentError` if the name has no tag.
+   * It fences a transaction over any keys. Any other write rejects with `InvalidArgumentError` (code `CROSS_SHARD`)
+   * unless its keys are in the lock's shard, so give them the same `{tag}` as the lock's name.
    *
    * @example
    * await locks.lock('{order 7}').run(({ handle }) => kv.put('{order 7}/state', 'paid', { fence: handle.guard() }))
@@ -96,15 +96,15 @@ export interface LockHandle extends AsyncDisposable {
   /** Calls `kv.delete` with `guard()` as its fence. Rejects with the errors of either. */
   delete(key: KeyLike, options?: Omit<WriteOptions, 'fence'>): Promise<DeleteResult>
   /**
-   * Releases the lock. It never rejects, and repeated calls return the same result. If the store does not respond, it
-   * keeps trying until the lease expires.
+   * Releases the lock. Repeated calls return the same result. If the store does not respond, it keeps trying until the
+   * lease expires. It rejects only if `timeoutMs` (default: no limit) or `signal` ends the wait, and goes on even then.
    *
    * @example
    * const handle = await locks.acquire('report')
    * const result = await handle.release()
    * if (!result.released) console.error('The work may have overlapped with another holder:', result.lost.why)
    */
-  release(): Promise<ReleaseResult>
+  release(options?: WaitOptions): Promise<ReleaseResult>
 }
 
 /** Several locks that were acquired together. */
@@ -115,8 +115,8 @@ export interface LockGroup extends AsyncDisposable {
   readonly held: boolean
   /** Aborts as soon as any of the locks is lost. */
   readonly signal: AbortSignal
-  /** Releases all of the locks, and never rejects. If any were lost, `lost` is the error of the first of them. */
-  release(): Promise<ReleaseResult>
+  /** Releases each lock as its handle does. If any were lost, `lost` is the error of the first of them. */
+  release(options?: WaitOptions): Promise<ReleaseResult>
 }
 
 /** The argument of a `run` callback. */
@@ -125,8 +125,7 @@ export interface RunScope {
   readonly token: bigint
   /**
    * The result of `handle.guard()`. Pass it as the `fence` of a write, and the store rejects the write once the lock is
-   * no longer held. If the lock's name has no `{tag}`, reading it throws `InvalidArgumentError`, and a copy of the
-   * scope lacks it.
+   * no longer held.
    *
    * @example
    * await locks.lock('{order 7}').run(({ guard }) => kv.put('{order 7}/state', 'paid', { fence: guard }))
@@ -151,6 +150,7 @@ export interface NamedLock {
    * `LockLostError` if the lock was lost in the meantime, unless `onLost` is `'ignore'`.
    *
    * @throws LockTimeoutError if the lock is not granted within `timeoutMs`.
+   * @throws InvalidArgumentError if the callback is a generator or returns one, which would run after the release.
    * @example
    * import { writeFile } from 'node:fs/promises'
    *
@@ -207,7 +207,7 @@ export interface LockInspection {
 /** The options of `Locks.list`. */
 export interface ListOptions extends WaitOptions {
   /** Lists only the locks whose names start with this string. Default: all locks. */
-  readonly prefix?: string | undefined
+  readonly prefix?: string
 }
 
 /** The leader of an election, as reported by `observe`. */
@@ -224,8 +224,11 @@ export interface Election {
   readonly name: string
   /** Waits until this candidate is the leader. The handle's `signal` aborts when the leadership is lost. */
   campaign(options?: AcquireOptions): Promise<LockHandle>
-  /** Gives up any leadership that this object has won. Its pending campaigns reject with `ClosedError`. */
-  resign(): Promise<void>
+  /**
+   * Gives up any leadership that this object has won, as `LockHandle.release` does. Its pending campaigns reject with
+   * `ClosedError`.
+   */
+  resign(options?: WaitOptions): Promise<void>
   /**
    * Yields the current leader and then each change, with null while there is no leader. It runs until `signal` aborts.
    *
@@ -364,6 +367,8 @@ export interface Locks extends AsyncDisposable {
    * running stays taken until that function ends, or else expires.
    */
   close(options?: {
+    /** Ends the wait for the store. The call then rejects with the signal's reason. */
+    readonly signal?: AbortSignal | undefined
     /** How long to wait for the store, in milliseconds. Default: 2,000. */
     readonly timeoutMs?: number | undefined
   }): Promise<void>

@@ -3,7 +3,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { optionTable, takeOptions, withDefaults } from '../base/options/options.js'
+import { takeOptions, withDefaults } from '../base/options/options.js'
 import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -13,6 +13,7 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
+import { jobShapes } from './api/option-shapes.js'
 import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
 import { defaultJobTiming, type JobTiming } from './api/timing.js'
 import { Loopback } from './protocol/loopback.js'
@@ -110,7 +111,7 @@ export function createContext(
   rawOptions: JobRunnerOptions,
   location?: string,
 ): RunnerContext & { readonly messenger: Loopback } {
-  const options = takeOptions(optionTable.jobRunner, rawOptions)
+  const options = takeOptions(jobShapes.jobRunner, rawOptions)
   const { kv, placement, nodeId, peers, workers, taskHeapBytes, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
     throw new InvalidArgumentError(

@@ -13,9 +13,9 @@ import { inBackground } from '../base/background.js'
 import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
-import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { waitShape } from '../base/options/option-kinds.js'
+import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { JobCancelledError } from './api/errors.js'
 import { holdStream } from './api/input.js'
@@ -157,8 +157,8 @@ export class JobRunner {
    * for (const { jobId, state } of await runner.jobs()) console.log(jobId, state)
    * @throws UnavailableError `TIMEOUT` if one of its reads of the store takes longer than `timeoutMs`
    */
-  async jobs(options: WaitOptions = noOptions): Promise<JobSummary[]> {
-    const wait = takeOptions(optionTable.jobs, options)
+  async jobs(options?: WaitOptions): Promise<JobSummary[]> {
+    const wait = takeOptions(waitShape, options)
     const { kv, nodeId } = this.#context
     const recorded = await (await loadList()).listJobs(kv, wait)
     const running = recorded.filter(({ progress }) => progress !== undefined)

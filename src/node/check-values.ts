@@ -19,23 +19,10 @@ import { resolveOptions } from '../lock/options.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './options.js'
 
-/** The options in `tuning` that a local store uses. */
-export const localTuning = [
-  'cacheBytes',
-  'recordCacheBytes',
-  'historyBytes',
-  'historyKeepMs',
-  'oldVersionBytes',
-  'sessionTtlMs',
-]
-
 /** Throws InvalidArgumentError. */
 export function checkLocalValues(options: LocalOptions): void {
   const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
-  const unused = Object.keys(options.tuning ?? {}).filter((name) => !localTuning.includes(name))
-  if (unused.length > 0)
-    warnOnce('QUORATE_OPTION', `a local store has no Raft log, and ignores \`tuning\` for ${unused.join(', ')}`)
   checkTasks(options)
   checkDirectoryOptions(options)
   if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)

@@ -1,8 +1,10 @@
 /** Helpers for the lifetime of a node or local store: keeping the process alive, emitting events, and closing. */
 
+import { inBackground } from '../base/background.js'
 import { detached } from '../base/detached.js'
 import { QuorateError } from '../base/errors.js'
 import { type Cancel, keepProcessAlive, queueMicrotask, type Runtime, systemRuntime } from '../base/runtime.js'
+import { signalOf, unlessAborted, type Wait } from '../base/signals.js'
 
 export type Closer = () => Promise<void> | void
 
@@ -43,5 +45,26 @@ export function emitSafely(emit: () => void): void {
     queueMicrotask(() => {
       throw error
     })
+  }
+}
+
+/**
+ * Applies the caller's `signal` and `timeoutMs` to the opening of a store. The steps of opening cannot be interrupted,
+ * so a store that opens too late is closed.
+ */
+export async function openWithin<Store extends { close(): Promise<void> }>(
+  options: Wait & { readonly runtime?: Runtime | undefined },
+  open: () => Promise<Store>,
+): Promise<Store> {
+  const { signal, release } = signalOf(options, options.runtime ?? systemRuntime, 'The store did not open')
+  signal.throwIfAborted()
+  const opening = open()
+  try {
+    return await unlessAborted(opening, signal)
+  } catch (error) {
+    inBackground(opening.then((store) => store.close()).catch(() => {}))
+    throw error
+  } finally {
+    release()
   }
 }

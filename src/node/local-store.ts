@@ -15,11 +15,13 @@ import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
+import { backupShapes } from '../backup/option-shapes.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { ClosedError } from '../base/errors.js'
-import { checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
+import { waitShape } from '../base/options/option-kinds.js'
+import { checkOptions, checkTimeout } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
@@ -129,8 +131,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    *
    * await store.backup(createWriteStream('./backup', { flush: true }))
    */
-  async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
-    return backupLocal(this.#parts.engine, writable, checkOptions(optionTable.backup, options), this.#parts.runtime)
+  async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
+    return backupLocal(this.#parts.engine, writable, checkOptions(backupShapes.backup, options), this.#parts.runtime)
   }
 
   /**
@@ -139,8 +141,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * @example
    * await store.restore('./backup')
    */
-  async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
-    return restoreLocal(this.#parts.engine, input, checkOptions(optionTable.backup, options), this.#parts.runtime)
+  async restore(input: RestoreInput, options?: BackupOptions): Promise<BackupSummary> {
+    return restoreLocal(this.#parts.engine, input, checkOptions(backupShapes.backup, options), this.#parts.runtime)
   }
 
   /** Whether disk space is low, or so low that writes are refused. Undefined if the file system reports no size. */
@@ -196,8 +198,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    *
    * @throws ClosedError if the store has failed, is shutting down or is closed.
    */
-  async ready(options: WaitOptions = noOptions): Promise<void> {
-    const { signal, timeoutMs = 0 } = checkOptions(optionTable.wait, options)
+  async ready(options?: WaitOptions): Promise<void> {
+    const { signal, timeoutMs = 0 } = checkOptions(waitShape, options)
     checkTimeout('timeoutMs', timeoutMs)
     signal?.throwIfAborted()
     if (this.#closing !== null) throw new ClosedError('The store is closed')
@@ -206,7 +208,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   }
 
   /** Lets running work finish, and then closes the store. See `Node.shutdown`. */
-  async shutdown(options: ShutdownOptions = noOptions): Promise<ShutdownResult> {
+  async shutdown(options?: ShutdownOptions): Promise<ShutdownResult> {
     return this.#shutdown.run(options)
   }
 

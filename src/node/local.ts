@@ -3,10 +3,11 @@
 import { rethrowToCaller } from '../base/caller-frames.js'
 import { detached } from '../base/detached.js'
 import { onDemand } from '../base/on-demand.js'
-import { optionTable, takeOptions } from '../base/options/options.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
+import { openWithin } from './lifecycle.js'
 import type { LocalStore } from './local-store.js'
+import { nodeShapes } from './option-shapes.js'
 import type { LocalOptions } from './options.js'
 
 export type { LocalEvents, LocalStore } from './local-store.js'
@@ -29,7 +30,9 @@ const loadStore = onDemand(() => import('./local-store.js'))
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   checkSurplus('openLocal', 1, arguments)
-  const options = withAbsoluteArchive(withAbsoluteLocation(takeOptions(optionTable.local, rawOptions)))
-  const { openLocalStore } = await loadStore()
-  return detached(() => openLocalStore(options)).catch(rethrowToCaller)
+  const { signal, timeoutMs, ...options } = withAbsoluteArchive(
+    withAbsoluteLocation(takeOptions(nodeShapes.local, rawOptions)),
+  )
+  const open = async () => (await loadStore()).openLocalStore(options)
+  return detached(() => openWithin({ signal, timeoutMs, runtime: options.runtime }, open)).catch(rethrowToCaller)
 }

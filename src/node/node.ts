@@ -8,7 +8,8 @@
 
 import { EventEmitter } from 'node:events'
 import { ClosedError, UnavailableError } from '../base/errors.js'
-import { checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
+import { waitShape } from '../base/options/option-kinds.js'
+import { checkOptions, checkTimeout } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { pause } from '../base/waiting.js'
 import type { Administration } from '../cluster/administration.js'
@@ -167,8 +168,8 @@ export class Node extends EventEmitter<NodeEvents> {
    * @example
    * const { problems } = await node.clusterStatus()
    */
-  async clusterStatus(options: WaitOptions = noOptions): Promise<ClusterStatus> {
-    return this.#parts.clusterStatus(checkOptions(optionTable.wait, options))
+  async clusterStatus(options?: WaitOptions): Promise<ClusterStatus> {
+    return this.#parts.clusterStatus(checkOptions(waitShape, options))
   }
 
   /**
@@ -182,8 +183,8 @@ export class Node extends EventEmitter<NodeEvents> {
    * @example
    * await node.ready({ timeoutMs: 30_000 })
    */
-  async ready(rawOptions: WaitOptions = noOptions): Promise<void> {
-    const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(optionTable.wait, rawOptions)
+  async ready(rawOptions?: WaitOptions): Promise<void> {
+    const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(waitShape, rawOptions)
     checkTimeout('timeoutMs', timeoutMs)
     const { runtime, health } = this.#parts
     const deadlineMs = runtime.nowMs() + timeoutMs
@@ -236,7 +237,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * @example
    * process.once('SIGTERM', () => node.shutdown({ timeoutMs: 10_000 }))
    */
-  async shutdown(options: ShutdownOptions = noOptions): Promise<ShutdownResult> {
+  async shutdown(options?: ShutdownOptions): Promise<ShutdownResult> {
     return this.#parts.shutdown.run(options)
   }
 

@@ -1,15 +1,17 @@
 /** The public functions that work on backups and on closed data directories. Each loads its code when it is called. */
 
 import { Stream, type Writable } from 'node:stream'
+import { backupShapes } from '../backup/option-shapes.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
 import type { TimelineReport, VerifyArchiveOptions } from '../base/archive-types.js'
 import { onDemand } from '../base/on-demand.js'
-import { string } from '../base/options/option-kinds.js'
-import { checkArgument, noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { string, waitShape } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
+import { clusterShapes } from '../cluster/option-shapes.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
 import type { RecoverToBackupOptions, RecoverySummary } from '../cluster/survivors/summary.js'
+import type { WaitOptions } from '../kv/kv.js'
 import { absolute, absoluteUnlessUrl, withAbsoluteLocation } from './absolute-paths.js'
 
 const loadRestore = onDemand(() => import('../backup/restore.js'))
@@ -26,16 +28,18 @@ function deferError(stream: unknown): void {
 /**
  * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
  * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
- * `WRONG_PROTOCOL` if a later release wrote it. Of an archive, it verifies one restore point.
+ * `WRONG_PROTOCOL` if a later release wrote it. Of an archive, it verifies one restore point. By default there is no
+ * timeout.
  *
  * @example
  * const { entries } = await verifyBackup('./backup')
  */
-export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
-  checkSurplus('verifyBackup', 1, arguments)
+export async function verifyBackup(input: RestoreInput, options?: WaitOptions): Promise<BackupSummary> {
+  checkSurplus('verifyBackup', 2, arguments)
+  const wait = checkOptions(waitShape, options)
   deferError(input)
   const source = absoluteUnlessUrl(input)
-  return (await loadRestore()).verifyBackup(source)
+  return (await loadRestore()).verifyBackup(source, wait)
 }
 
 /**
@@ -53,7 +57,7 @@ export async function verifyArchive(
 ): Promise<TimelineReport[]> {
   checkSurplus('verifyArchive', 2, arguments)
   checkArgument('from', from, string)
-  const checked = takeOptions(optionTable.verifyArchive, options)
+  const checked = takeOptions(backupShapes.verifyArchive, options)
   const location = absoluteUnlessUrl(from)
   return (await loadArchive()).verifyArchive(location, checked)
 }
@@ -109,7 +113,7 @@ export async function checkLocal(location: string, options: SalvageOptions = noO
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
   checkSurplus('inspectFolder', 1, arguments)
-  const checked = withAbsoluteLocation(takeOptions(optionTable.directory, options))
+  const checked = withAbsoluteLocation(takeOptions(clusterShapes.directory, options))
   return (await loadRecovery()).inspectFolder(checked)
 }
 
@@ -129,7 +133,7 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
   checkSurplus('recoverFromQuorumLoss', 1, arguments)
-  const checked = withAbsoluteLocation(takeOptions(optionTable.recovery, options))
+  const checked = withAbsoluteLocation(takeOptions(clusterShapes.recovery, options))
   return (await loadRecovery()).recoverFromQuorumLoss(checked)
 }
 
@@ -159,7 +163,7 @@ export async function recoverToBackup(
 ): Promise<RecoverySummary> {
   checkSurplus('recoverToBackup', 3, arguments)
   deferError(writable)
-  const checked = takeOptions(optionTable.survivors, options)
+  const checked = takeOptions(clusterShapes.survivors, options)
   const paths = Array.isArray(locations) ? locations.map(absolute) : locations
   const temporaryFolder = absolute(checked.temporaryFolder)
   return (await loadSurvivors()).recoverToBackup(paths, writable, { ...checked, temporaryFolder })

@@ -9,13 +9,14 @@ import { rethrowToCaller } from '../base/caller-frames.js'
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
-import { optionTable, takeOptions } from '../base/options/options.js'
+import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { ModuleTransport } from '../transport/module.js'
 import { isPortable, transportsInUse } from '../transport/portable.js'
 import { absoluteSource, withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
+import { openWithin } from './lifecycle.js'
 import type { Node } from './node.js'
+import { nodeShapes } from './option-shapes.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 
 const load = {
@@ -60,10 +61,14 @@ export function openNode(rawOptions: NodeOptions): Promise<Node> {
 }
 
 async function open(rawOptions: NodeOptions): Promise<Node> {
-  const options =
+  const { signal, timeoutMs, ...options } =
     rawOptions?.role === 'client'
-      ? takeOptions(optionTable.client, rawOptions)
-      : withAbsoluteBackupPath(withAbsoluteArchive(withAbsoluteLocation(takeOptions(optionTable.member, rawOptions))))
+      ? takeOptions(nodeShapes.client, rawOptions)
+      : withAbsoluteBackupPath(withAbsoluteArchive(withAbsoluteLocation(takeOptions(nodeShapes.member, rawOptions))))
+  return openWithin({ signal, timeoutMs, runtime: options.runtime }, () => assemble(options))
+}
+
+async function assemble(options: NodeOptions): Promise<Node> {
   if (options.runtime !== undefined) await loadForSimulation()
   const { checkNodeValues } = await load.checks()
   checkNodeValues(options)

@@ -14,8 +14,22 @@ import type { BootstrapOptions } from '../shard/map/cluster-map.js'
 import type { Logger } from '../status/notices.js'
 import type { Address, Transport } from '../transport/transport.js'
 
+/** Limits how long the opening of a store may take. */
+export interface OpeningOptions {
+  /**
+   * Aborts the opening, which then rejects with the signal's reason. A store that still opens afterwards is closed at
+   * once. The signal has no effect on a store that has opened. Default: none.
+   */
+  readonly signal?: AbortSignal | undefined
+  /**
+   * How long the whole opening may take, in milliseconds, before it rejects with UnavailableError `TIMEOUT`. A store
+   * that still opens afterwards is closed at once. Default: no limit.
+   */
+  readonly timeoutMs?: number | undefined
+}
+
 /** Options that both members and clients accept. */
-export interface CommonOptions {
+export interface CommonOptions extends OpeningOptions {
   /**
    * How this node communicates with the others: `tcp({ listen: '127.0.0.1:7001' })`, or your own adapter, as an
    * object or through `transportFromModule`. The node takes ownership of the transport and closes it.
@@ -221,7 +235,7 @@ export interface ClientOptions extends CommonOptions {
 export type NodeOptions = MemberOptions | ClientOptions
 
 /** Options of `openLocal`. */
-export interface LocalOptions extends DataOptions {
+export interface LocalOptions extends DataOptions, OpeningOptions {
   /**
    * The path of the data directory. It is created if it does not exist. Only one process can have it open, and it must
    * not be the directory of a cluster node.

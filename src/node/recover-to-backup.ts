@@ -8,16 +8,18 @@
  * 2. No node can open a directory from before the first is copied until the call ends.
  * 3. The working copies are deleted when the call ends.
  */
+
 import { constants, existsSync, realpathSync } from 'node:fs'
 import { chmod, copyFile, mkdir, readdir, stat, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join, sep } from 'node:path'
 import type { Writable } from 'node:stream'
-import { checkDestination, signalOf } from '../backup/backup.js'
+import { checkDestination } from '../backup/backup.js'
 import { isDirectory, lockForReading } from '../backup/salvage/source-directory.js'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import { ballastName, realPathOf } from '../base/owned-paths.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
+import { signalOf } from '../base/signals.js'
 import { type MergeOptions, mergeSurvivors } from '../cluster/survivors/merge.js'
 import type { RecoverToBackupOptions, RecoverySummary, SkippedReplica } from '../cluster/survivors/summary.js'
 import { examineSurvivor, noClusterData, type Survivor } from '../cluster/survivors/survivor.js'

@@ -9,7 +9,7 @@
 
 import type { Server } from 'node:http'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
-import { checkTimeout, optionTable, takeOptions } from '../base/options/options.js'
+import { checkTimeout, takeOptions } from '../base/options/options.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { closingSignals, linkSignals } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
@@ -17,6 +17,7 @@ import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { endKeepAlive, stopListening } from './close-server.js'
+import { nodeShapes } from './option-shapes.js'
 
 /** Options of `shutdown`. */
 export interface ShutdownOptions {
@@ -62,10 +63,10 @@ export class Shutdown {
   }
 
   /** Later calls share the first one's result. */
-  run(rawOptions: ShutdownOptions): Promise<ShutdownResult> {
+  run(rawOptions?: ShutdownOptions): Promise<ShutdownResult> {
     if (typeof Object(rawOptions).listen === 'function')
       throw new InvalidArgumentError('Expected options, as in shutdown({ server })')
-    const options = takeOptions(optionTable.shutdown, rawOptions)
+    const options = takeOptions(nodeShapes.shutdown, rawOptions)
     for (const name of ['timeoutMs', 'drainMs'] as const) checkTimeout(name, options[name] ?? 0)
     if (this.#running !== undefined && (options.server ?? this.#server) !== this.#server)
       throw new InvalidArgumentError('The shutdown has begun without this `server`: close other servers before it')

@@ -4,10 +4,10 @@
  */
 
 import type { TracerProvider } from '@opentelemetry/api'
-import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { tracing } from '../base/tracing.js'
 import { api, loadApi } from './api.js'
+import { tracingShape } from './option-shapes.js'
 import { SpanTracer } from './span-tracer.js'
 
 /** The options of `enableTracing`. */
@@ -34,7 +34,7 @@ export interface TracingOptions {
  */
 export function enableTracing(options: TracingOptions = noOptions): () => void {
   checkSurplus('enableTracing', 1, arguments)
-  const { includeKeys = false, tracerProvider } = takeOptions(optionTable.tracing, options)
+  const { includeKeys = false, tracerProvider } = takeOptions(tracingShape, options)
   loadApi()
   const tracer = new SpanTracer((tracerProvider as TracerProvider | undefined) ?? api.trace, includeKeys)
   tracing.tracer = tracer

@@ -6,10 +6,9 @@
 import { randomUUID } from 'node:crypto'
 import { OverloadedError } from '../base/errors.js'
 import { number, store, string } from '../base/options/option-kinds.js'
-import { checkArgument } from '../base/options/options.js'
+import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { KV } from '../kv/kv.js'
 
 export type * from '../kv/kv.js'
@@ -45,7 +44,6 @@ export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
   checkArgument('prefix', prefix, string)
   return {
     async shouldRun(key, ttlMs) {
-      checkSurplus('coordinator.shouldRun', 2, arguments)
       checkArgument('key', key, string)
       checkArgument('ttlMs', ttlMs, number)
       const claimId = randomUUID()

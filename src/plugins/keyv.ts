@@ -7,10 +7,9 @@
 
 import { EventEmitter } from 'node:events'
 import { fullStore, number, records, string, strings } from '../base/options/option-kinds.js'
-import { checkArgument } from '../base/options/options.js'
+import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Store } from '../kv/store.js'
 import type { View } from '../kv/view.js'
 import { storeTtlMs } from './expiry.js'
@@ -178,7 +177,7 @@ export class KeyvStore extends EventEmitter {
   }
 }
 
-publicMethods(KeyvStore.prototype)
+publicMethods(KeyvStore.prototype, { isAdapter: true })
 
 /**
  * Reads the expiry that Keyv's default serializer puts at the end of a value. Keyv 5 checks it in `get` but not in

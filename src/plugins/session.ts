@@ -4,10 +4,9 @@
  */
 
 import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
-import { checkArgument } from '../base/options/options.js'
-import { checkedMethods } from '../base/public-calls.js'
+import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { plainJson } from '../base/values/json-text.js'
 import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
@@ -46,7 +45,7 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
   checkArgument('session.Store', session?.Store, isFunction)
   checkArgument('kv', kv, fullStore)
   checkArgument('prefix', prefix, string)
-  const sessions = new SessionRecords(kv.view<SessionRecord>(prefix))
+  const sessions = new SessionRecords(kv.view<SessionRecord>(prefix, plainJson))
   const Parent = session.Store as unknown as new () => {
     createSession(request: unknown, record: SessionRecord): SessionRecord
   }
@@ -94,7 +93,6 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
       callBackWith(sessions.clear(), callback)
     }
   }
-  checkedMethods(QuorateSessions.prototype)
   return new QuorateSessions() as unknown as Base
 }
 

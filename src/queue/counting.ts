@@ -9,10 +9,9 @@
 
 import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
-import { fullStore } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { fullStore, waitShape } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSurplus, noOptions } from '../base/options/options.js'
 import { runtimeOf } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { KeyValue, ScanOptions, WaitOptions } from '../kv/kv.js'
 import { type Partition, partitionsOf } from '../kv/partitions.js'
 import type { Store } from '../kv/store.js'
@@ -206,7 +205,7 @@ export async function countJobs(records: QueueRecords, wallClockMs: number, opti
 export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions): Promise<QueueSummary[]> {
   checkSurplus('listQueues', 2, arguments)
   checkArgument('kv', kv, fullStore)
-  const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, rawOptions)
+  const { signal, timeoutMs } = checkOptions(waitShape, rawOptions)
   const options = { prefix: queuesPrefix, wallClockMs: runtimeOf(kv).wallClockMs(), signal, timeoutMs }
   return (await tallyQueues(kv, partitionsOf(kv), options))
     .sort((one, other) => Buffer.compare(Buffer.from(one.records.prefix), Buffer.from(other.records.prefix)))

@@ -6,13 +6,14 @@
  * 1. Turns are granted in the order of their calls. They save work, and no edit relies on them to be correct.
  * 2. Waiting for a turn is limited like a request, by the call's signal and timeout.
  */
+
 import { OverloadedError, UnavailableError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
 import { KeyOrder } from '../base/key-order.js'
 import { checkTimeout } from '../base/options/options.js'
-import { rememberedOptions } from '../base/options/refusals.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
+import { workOf } from '../base/store-work.js'
 import { createDeferred } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { describeJob } from './errors.js'
@@ -24,8 +25,6 @@ interface StoreTurns {
 }
 
 const maxWaitingEdits = 100_000
-/** For a store that does not reveal its `requestTimeoutMs`, such as an application's wrapper. */
-const fallbackTimeoutMs = 10_000
 /** An application may create a Queue object for each call. */
 const turnsByStore = new WeakMap<object, StoreTurns>()
 
@@ -65,7 +64,7 @@ export class JobTurns {
 
   async #wait(id: string, turn: Promise<void>, options: WaitOptions): Promise<void> {
     const { kv, name } = this.#records
-    const { signal, timeoutMs = Number(rememberedOptions(kv).requestTimeoutMs ?? fallbackTimeoutMs) } = options
+    const { signal, timeoutMs = workOf(kv).requestTimeoutMs } = options
     checkTimeout('timeoutMs', timeoutMs)
     signal?.throwIfAborted()
     const job = () => describeJob(name, publicIdOf(id))

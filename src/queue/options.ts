@@ -5,7 +5,6 @@ import { describe } from '../base/options/messages.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
 import { formatDateMs } from '../base/runtime.js'
-import { warnOnce } from '../base/warn-once.js'
 import { maxPriority, type Tracking } from './records.js'
 import { suspectCrashes } from './suspects.js'
 import type { AddOptions, DueOptions, QueueOptions } from './types.js'
@@ -62,10 +61,8 @@ export function dueTimeOf({ runAt, delayMs }: DueOptions, wallClockMs: number): 
   if (runAt === undefined) return wallClockMs + (delayMs ?? 0)
   if (delayMs !== undefined) throw new InvalidArgumentError('Expected either `runAt` or `delayMs`, got both')
   if (looksLikeSeconds(Number(runAt), wallClockMs))
-    warnOnce(
-      'QUORATE_RUN_AT',
-      '`runAt` looks like Unix seconds, but counts milliseconds, so the job is due now: multiply the time by 1000',
-      `${Number(runAt)} means ${formatDateMs(Number(runAt))}`,
+    throw new InvalidArgumentError(
+      `Expected \`runAt\` in milliseconds, got ${Number(runAt)}, which would be ${formatDateMs(Number(runAt))}: multiply Unix seconds by 1000`,
     )
   if (Number(runAt) >= 0 && Number(runAt) <= 1e14) return Math.max(Number(runAt), wallClockMs)
   throw new InvalidArgumentError(

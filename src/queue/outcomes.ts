@@ -1,8 +1,10 @@
 /** Decides what happens to a job after an attempt, and returns the writes for that. It does no I/O. */
+
 import { messageOf, NoSpaceError } from '../base/errors.js'
 import { withDefaults } from '../base/options/options.js'
 import { backoff } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
+import { checkValue } from '../base/values/value-check.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
 import type { Failure } from './errors.js'
 import type { Settings } from './options.js'
@@ -63,6 +65,7 @@ export class Outcomes {
     const write = (status: CompletedStatus) => records.put(records.statusPrefix + job.id, status, tracking.keepResultMs)
     const without = (resultError: string) => [{ delete: job.key }, write({ attempts, resultError })]
     try {
+      checkValue(result, 'json', undefined, 'result')
       const put = write({ attempts, result })
       if (put.value.length > maxJobBytes) return [without(`it is larger than ${maxJobBytes} bytes as JSON`)]
       return [[{ delete: job.key }, put], (refusal) => without(explainRefusal(refusal))]

@@ -10,6 +10,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { type TraceHeaders, tracing } from '../base/tracing.js'
+import { checkValue } from '../base/values/value-check.js'
 import type { PutOperation, TxnResult } from '../kv/kv.js'
 import { Capacity } from './capacity.js'
 import { JobEditor, removalOf } from './edits.js'
@@ -58,6 +59,7 @@ export class Producer {
     if (signal?.aborted) throw signal.reason
     if (options.id !== undefined) checkJobId(options.id, near)
     else if (options.replace) throw new InvalidArgumentError('`replace` needs the `id` of the job to replace')
+    checkValue(data, 'json', undefined, 'data')
     const tracking = trackingOf(options, this.#keepResultMs)
     const newTag = () => (near === undefined ? this.#placement.nextTag() : tagOfNear(near))
     const id = options.id ?? newJobId(this.#runtime, newTag(), tracking === undefined ? dueMs : undefined)

@@ -11,27 +11,20 @@
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError, LeaseLostError, messageOf, UnavailableError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { callback, fullStore, string } from '../base/options/option-kinds.js'
-import {
-  checkArgument,
-  checkOptions,
-  noOptions,
-  optionTable,
-  takeOptions,
-  withDefaults,
-} from '../base/options/options.js'
-import { rememberOptions } from '../base/options/refusals.js'
+import { fullStore, string, waitShape, work } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSurplus, takeOptions } from '../base/options/options.js'
 import { oneLine } from '../base/printable.js'
 import { publicMethods } from '../base/public-calls.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
+import { kvShapes } from '../kv/option-shapes.js'
 import type { Store } from '../kv/store.js'
 import { countJobs } from './counting.js'
 import { type Edit, JobEditor, moveOf, removalOf, withOptionalTransaction } from './edits.js'
 import { describeJob, storedReason } from './errors.js'
 import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
+import { queueShapes } from './option-shapes.js'
 import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
 import { Outcomes } from './outcomes.js'
 import { Producer } from './producer.js'
@@ -86,7 +79,7 @@ export class Queue<Data = unknown, Result = unknown> {
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
-    const { runtime = runtimeOf(kv), ...given } = takeOptions(optionTable.queue, options)
+    const { runtime = runtimeOf(kv), ...given } = takeOptions(queueShapes.queue, options)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
@@ -94,7 +87,6 @@ export class Queue<Data = unknown, Result = unknown> {
     this.#records = new QueueRecords(kv, name)
     this.#editor = new JobEditor(this.#records, runtime)
     this.#producer = new Producer(this.#records, runtime, this.#settings)
-    rememberOptions(this, withDefaults(this.#settings, given))
   }
 
   /**
@@ -105,7 +97,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * run of the function commits. If the job is rejected, the transaction fails, even if the function catches the error.
    *
    * @throws OverloadedError if the queue is full.
-   * @throws InvalidArgumentError if the job is larger than 1,000,000 bytes as JSON.
+   * @throws InvalidArgumentError if the job is larger than 1,000,000 bytes as JSON, or with the code `INVALID_VALUE` if
+   * JSON would lose a part of `data`, such as a Set or NaN.
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
    * await mails.add({ to: 'bob@example.org' }, { id: 'welcome-bob', priority: -1, jobTimeoutMs: 30_000 })
@@ -114,8 +107,8 @@ export class Queue<Data = unknown, Result = unknown> {
    *   await mails.add({ to: 'ada@example.org' }, { transaction: tx })
    * })
    */
-  async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
-    const options = checkOptions(optionTable.addJob, rawOptions, this)
+  async add(data: Data, rawOptions?: AddOptions): Promise<string> {
+    const options = checkOptions(queueShapes.addJob, rawOptions)
     return withOptionalTransaction(this.#records, options, async () => {
       const job = this.#producer.prepare(data, options)
       await this.#producer.write(job, options)
@@ -133,7 +126,7 @@ export class Queue<Data = unknown, Result = unknown> {
    * if (!isNew) console.log('Bob already has a welcome mail')
    */
   async tryAdd(data: Data, rawOptions: Omit<AddOptions, 'replace'> & { readonly id: string }): Promise<boolean> {
-    const options = takeOptions(optionTable.tryAddJob, rawOptions, this)
+    const options = takeOptions(queueShapes.tryAddJob, rawOptions)
     return withOptionalTransaction(this.#records, options, () =>
       this.#producer.write(this.#producer.prepare(data, options), options),
     )
@@ -151,9 +144,9 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async operations(
     data: Data,
-    rawOptions: Omit<AddOptions, 'transaction' | 'id' | 'replace'> = noOptions,
+    rawOptions?: Omit<AddOptions, 'transaction' | 'id' | 'replace'>,
   ): Promise<BatchOperation[]> {
-    const job = this.#producer.prepare(data, checkOptions(optionTable.jobOperations, rawOptions, this))
+    const job = this.#producer.prepare(data, checkOptions(queueShapes.jobOperations, rawOptions))
     await job.capacity.reserve()
     return [...job.operations]
   }
@@ -170,8 +163,8 @@ export class Queue<Data = unknown, Result = unknown> {
    *   await mails.cancel('welcome-bob', { transaction: tx })
    * })
    */
-  async cancel(id: string, rawOptions: ChangeJobOptions = noOptions): Promise<boolean> {
-    const options = checkOptions(optionTable.cancelJob, rawOptions)
+  async cancel(id: string, rawOptions?: ChangeJobOptions): Promise<boolean> {
+    const options = checkOptions(queueShapes.cancelJob, rawOptions)
     return withOptionalTransaction(this.#records, options, () =>
       this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
     )
@@ -187,7 +180,7 @@ export class Queue<Data = unknown, Result = unknown> {
    * await mails.reschedule(id, { runAt: new Date('2040-01-01T09:00:00Z') })
    */
   async reschedule(id: string, rawOptions: DueOptions & ChangeJobOptions): Promise<boolean> {
-    const options = checkOptions(optionTable.rescheduleJob, rawOptions, this)
+    const options = checkOptions(queueShapes.rescheduleJob, rawOptions)
     const records = this.#records
     return withOptionalTransaction(records, options, () => {
       if (options.runAt === undefined && options.delayMs === undefined)
@@ -223,7 +216,7 @@ export class Queue<Data = unknown, Result = unknown> {
    * const id = await squares.add(7, { keepResultMs: 60_000 })
    * console.log(await squares.result(id, { timeoutMs: 30_000 })) // 49
    */
-  async result(id: string, rawOptions: WaitOptions = noOptions): Promise<Result> {
+  async result(id: string, rawOptions?: WaitOptions): Promise<Result> {
     const { signal, timeoutMs } = this.#checkCall(id, rawOptions)
     checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
     const reason = () =>
@@ -244,14 +237,14 @@ export class Queue<Data = unknown, Result = unknown> {
    * const job = await mails.get('welcome-bob')
    * if (job?.state === 'failed') console.log(job.error)
    */
-  async get(id: string, rawOptions: WaitOptions = noOptions): Promise<JobInfo<Data, Result> | undefined> {
+  async get(id: string, rawOptions?: WaitOptions): Promise<JobInfo<Data, Result> | undefined> {
     const options = this.#checkCall(id, rawOptions)
     return (await getJob(this.#records, this.#runtime, storedIdOf(id), options)) as JobInfo<Data, Result> | undefined
   }
 
-  #checkCall(id: string, options: WaitOptions): WaitOptions {
+  #checkCall(id: string, options?: WaitOptions): WaitOptions {
     checkArgument('id', id, string)
-    const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, options)
+    const { signal, timeoutMs } = checkOptions(waitShape, options)
     return { signal, timeoutMs }
   }
 
@@ -261,8 +254,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * for await (const { id, dueMs } of mails.list({ state: 'delayed', limit: 100 })) console.log(id, dueMs)
    */
-  async *list(options: ListJobsOptions = noOptions): AsyncGenerator<JobInfo<Data, Result>, void, void> {
-    const { state, limit = Number.POSITIVE_INFINITY, signal, timeoutMs } = checkOptions(optionTable.listJobs, options)
+  async *list(options?: ListJobsOptions): AsyncGenerator<JobInfo<Data, Result>, void, void> {
+    const { state, limit = Number.POSITIVE_INFINITY, signal, timeoutMs } = checkOptions(queueShapes.listJobs, options)
     if (state !== undefined && !states.includes(state))
       throw new InvalidArgumentError(`Expected \`state\` to be one of ${states.join(', ')}, got ${describe(state)}`)
     if (!(limit >= 0 && Math.floor(limit) === limit))
@@ -276,8 +269,8 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
-  async count(rawOptions: WaitOptions = noOptions): Promise<number> {
-    const options = checkOptions(optionTable.countJobs, rawOptions)
+  async count(rawOptions?: WaitOptions): Promise<number> {
+    const options = checkOptions(queueShapes.countJobs, rawOptions)
     const counts = await Promise.all(this.#records.jobPrefixes.map((prefix) => this.#kv.count({ ...options, prefix })))
     return Math.min(counts[0]! + counts[1]!, (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY)
   }
@@ -288,8 +281,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * const { waiting, failed } = await mails.counts()
    */
-  async counts(options: WaitOptions = noOptions): Promise<JobCounts> {
-    const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, options)
+  async counts(options?: WaitOptions): Promise<JobCounts> {
+    const { signal, timeoutMs } = checkOptions(waitShape, options)
     return countJobs(this.#records, this.#runtime.wallClockMs(), { signal, timeoutMs })
   }
 
@@ -305,13 +298,9 @@ export class Queue<Data = unknown, Result = unknown> {
    * const worker = mails.work(({ data }) => console.log(`Sending a mail to ${data.to}`), { concurrency: 5 })
    * process.once('SIGTERM', () => worker.close({ timeoutMs: 20_000 }))
    */
-  work(run: (job: Job<Data>, scope: JobScope) => Promise<Result> | Result, options: WorkOptions = {}): QueueWorker {
-    checkArgument('run', run, callback)
-    const {
-      concurrency = 1,
-      onError = warningEmitter(this.name),
-      signal,
-    } = takeOptions(optionTable.work, options, this)
+  work(run: (job: Job<Data>, scope: JobScope) => Promise<Result> | Result, options?: WorkOptions): QueueWorker {
+    checkArgument('run', run, work)
+    const { concurrency = 1, onError = warningEmitter(this.name), signal } = takeOptions(queueShapes.work, options)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
       throw new InvalidArgumentError(`Expected \`concurrency\` to be an integer from 1 to 1000, got ${concurrency}`)
     const [records, runtime, settings] = [this.#records, this.#runtime, this.#settings]
@@ -326,8 +315,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * for await (const { id, error } of mails.failed()) console.log(id, error)
    */
-  async *failed(rawOptions: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
-    const options = checkOptions(optionTable.viewScan, rawOptions, this)
+  async *failed(rawOptions?: WaitOptions): AsyncGenerator<FailedJob<Data>, void, void> {
+    const options = checkOptions(kvShapes.viewScan, rawOptions)
     for await (const { key, value } of this.#kv.view<JobRecord<Data>>(this.#records.failedPrefix).scan(options)) {
       const { data, attempts: attempt, failedMs = 0 } = value
       yield { id: publicIdOf(key), data, attempt, error: storedReason(value), failedMs }
@@ -340,14 +329,14 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * for await (const { id } of mails.failed()) await mails.retry(id)
    */
-  async retry(id: string, rawOptions: RetryJobOptions = noOptions): Promise<boolean> {
+  async retry(id: string, rawOptions?: RetryJobOptions): Promise<boolean> {
     checkArgument('id', id, string)
-    const { delayMs, runAt, ...options } = checkOptions(optionTable.retryJob, rawOptions, this)
+    const { delayMs, runAt, ...options } = checkOptions(queueShapes.retryJob, rawOptions)
     const wallClockMs = this.#runtime.wallClockMs()
     const dueMs = dueTimeOf({ delayMs, runAt }, wallClockMs)
     const records = this.#records
     const key = records.failedPrefix + storedIdOf(id)
-    const entry = await records.json.get(key, options)
+    const entry = await records.json.get(key, { signal: options.signal, timeoutMs: options.timeoutMs })
     if (entry === undefined) return false
     const { data, tracking, trace } = entry.value as JobRecord
     const puts = records.enqueue(storedIdOf(id), dueMs, { data, attempts: 0, tracking, trace }, wallClockMs)
@@ -356,7 +345,7 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /** Deletes a dead-lettered job. Resolves to false if there is no such job. */
-  async forget(id: string, options: WaitOptions = noOptions): Promise<boolean> {
+  async forget(id: string, options?: WaitOptions): Promise<boolean> {
     checkArgument('id', id, string)
     return (await this.#kv.delete(this.#records.failedPrefix + storedIdOf(id), options)).deleted
   }

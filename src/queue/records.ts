@@ -24,6 +24,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { Runtime } from '../base/runtime.js'
 import type { TraceHeaders } from '../base/tracing.js'
+import { plainJson } from '../base/values/json-text.js'
 import type { BatchOperation, KeyValue, PutOperation } from '../kv/kv.js'
 import { formatTag, hasTag, tagOfString } from '../kv/sharding.js'
 import type { Store } from '../kv/store.js'
@@ -115,7 +116,7 @@ export class QueueRecords {
     this.claimPrefix = `${this.prefix}taken/`
     this.cancelledPrefix = `${this.prefix}cancelled/`
     this.failedPrefix = `${this.prefix}failed/`
-    this.json = kv.view('')
+    this.json = kv.view<unknown>('', plainJson)
   }
 
   /** The prefixes of all jobs that are waiting, delayed or running. */

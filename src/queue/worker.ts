@@ -13,8 +13,8 @@
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError, NoSpaceError } from '../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
-import { scopeMark } from '../base/options/refusals.js'
+import { waitShape } from '../base/options/option-kinds.js'
+import { checkFinished, checkOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
@@ -110,8 +110,8 @@ export class QueueWorker implements AsyncDisposable {
    * const worker = mails.work(({ data }) => console.log(`Sending a mail to ${data.to}`))
    * await worker.close({ timeoutMs: 20_000 })
    */
-  async close(options: WaitOptions = noOptions): Promise<void> {
-    const { timeoutMs = Number.POSITIVE_INFINITY, signal } = checkOptions(optionTable.wait, options)
+  async close(options?: WaitOptions): Promise<void> {
+    const { timeoutMs = Number.POSITIVE_INFINITY, signal } = checkOptions(waitShape, options)
     if (!(timeoutMs >= 0))
       throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`)
     const { runtime, closing } = this.#context
@@ -301,7 +301,6 @@ export class QueueWorker implements AsyncDisposable {
       get signal() {
         return claim.signal
       },
-      [scopeMark]: true,
     }
     const timeoutMs = record.tracking?.jobTimeoutMs ?? settings.jobTimeoutMs
     const [id, attempt] = [publicIdOf(job.id), record.attempts]
@@ -319,7 +318,8 @@ export class QueueWorker implements AsyncDisposable {
           fail(error.message)
         })
       // The record is written again after a failure, so the handler must not be able to change its data.
-      const handler = async () => run({ id, data: structuredClone(record.data), attempt }, scope)
+      const handler = async () =>
+        checkFinished(await run({ id, data: structuredClone(record.data), attempt }, scope), 'The handler')
       const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
       handled.then(
         (result) => resolve(outcomes.completed(job, record, result)),

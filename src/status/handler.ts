@@ -9,13 +9,15 @@
 
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
-import { string } from '../base/options/option-kinds.js'
-import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
+import { shape, string } from '../base/options/option-kinds.js'
+import { checkArgument, checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { toPage } from './page.js'
 import { metricsType } from './prometheus.js'
 import { Reports, type StatusSource, type StatusStore } from './reports.js'
+
+/** @internal */
+export const handlerShape = shape({ path: string })
 
 /** The options of `statusHandler` and `statusFetchHandler`. */
 export interface StatusHandlerOptions {
@@ -114,7 +116,7 @@ export function statusFetchHandler(
 type Route = (base: string) => Promise<Reply>
 
 function createRouter(node: StatusSource | StatusStore, options: StatusHandlerOptions) {
-  const { path = '' } = takeOptions(optionTable.statusHandler, options)
+  const { path = '' } = takeOptions(handlerShape, options)
   checkArgument('path', path, string)
   const reports = new Reports(node)
   const root = path.replace(/\/+$/, '')

@@ -18,7 +18,7 @@
  * 3. Exhausting the search budget is reported as a failure, never as a pass.
  */
 
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus } from '../base/options/options.js'
 import type { Operation } from './history.js'
 import {
   initialState,

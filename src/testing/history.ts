@@ -23,9 +23,10 @@ import {
   OverloadedError,
   UnavailableError,
 } from '../base/errors.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
+import { checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { getOrPut, keysOf, update, valuesOf } from '../kv/calls/kv-conveniences.js'
 import type {
   BatchOperation,
@@ -147,7 +148,7 @@ export class History {
   /** Adds an operation that starts now. Its result is `unknown` until the caller fills in the returned object. */
   begin(
     operation: Pick<Operation, 'client' | 'op'> &
-      Pick<WriteOptions, 'ifVersion' | 'ifRevision'> & {
+      PartialOptions<Pick<WriteOptions, 'ifVersion' | 'ifRevision'>> & {
         readonly key: KeyLike
         readonly value?: ValueLike | undefined
       },

@@ -17,12 +17,11 @@
 
 import { ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
-import { checkOptions, checkTimeout, optionTable, withDefaults } from '../base/options/options.js'
-import { rememberOptions } from '../base/options/refusals.js'
+import { checkOptions, checkSurplus, checkTimeout, withDefaults } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { workOf } from '../base/store-work.js'
 import { copyBytes } from '../kv/calls/copies.js'
 import { checkSignal, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
 import {
@@ -63,6 +62,7 @@ import type {
   ScanOptions,
   TxnRequest,
   TxnResult,
+  UpdateOptions,
   Updater,
   ValueLike,
   ValueSource,
@@ -73,14 +73,16 @@ import type {
   WriteResult,
 } from '../kv/kv.js'
 import { defaultLimits } from '../kv/limits.js'
+import { kvShapes } from '../kv/option-shapes.js'
 import { shardOf } from '../kv/sharding.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
 import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
-import { type OrderingBackend, orderingBackend } from '../kv/transactions/backend.js'
+import { type OrderingBackend, orderingBackend, type TransactionBackend } from '../kv/transactions/backend.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
+import { runUpdate } from '../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../kv/view.js'
 import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
@@ -214,7 +216,7 @@ export class ModelKV implements Store {
       maxBatchBytes: options.maxBatchBytes ?? defaultLimits.maxBatchBytes,
       shards: options.shards ?? 64,
     }
-    rememberOptions(this, { requestTimeoutMs: this.#options.requestTimeoutMs })
+    workOf(this).requestTimeoutMs = this.#options.requestTimeoutMs
     this.#turns = modelTurns(this.#options.runtime)
     this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({
@@ -226,20 +228,20 @@ export class ModelKV implements Store {
     })
   }
 
-  async get(key: KeyLike, rawOptions: ReadOptions = {}): Promise<KeyValue | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions, key)
+  async get(key: KeyLike, rawOptions?: ReadOptions): Promise<KeyValue | undefined> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     const bytes = this.#arguments.key(key)
     return this.#call('read', options, () => this.store.read(bytes))
   }
 
-  async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = {}): Promise<(KeyValue | undefined)[]> {
-    const options = checkOptions(optionTable.read, rawOptions, keys)
+  async getMany(keys: readonly KeyLike[], rawOptions?: ReadOptions): Promise<(KeyValue | undefined)[]> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     const all = this.#arguments.keys(keys)
     return this.#call('read', options, () => all.map((bytes) => this.store.read(bytes)))
   }
 
-  async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = {}): Promise<WriteResult> {
-    const options = checkOptions(optionTable.put, rawOptions, key)
+  async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {
+    const options = checkOptions(kvShapes.put, rawOptions)
     const bytes = this.#arguments.key(key)
     const content = this.#arguments.value(value)
     const condition = this.#condition(bytes, options)
@@ -294,8 +296,8 @@ export class ModelKV implements Store {
     else leases.set(id, { lifetime: expiry, cancel: network.schedule(ttlMs, end) })
   }
 
-  async ttlMs(key: KeyLike, rawOptions: ReadOptions = {}): Promise<number | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions, key)
+  async ttlMs(key: KeyLike, rawOptions?: ReadOptions): Promise<number | undefined> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     const bytes = this.#arguments.key(key)
     return this.#call('read', options, () => {
       const endsMs = this.store.endsMs(bytes)
@@ -303,8 +305,8 @@ export class ModelKV implements Store {
     })
   }
 
-  async delete(key: KeyLike, rawOptions: WriteOptions = {}): Promise<DeleteResult> {
-    const options = checkOptions(optionTable.write, rawOptions, key)
+  async delete(key: KeyLike, rawOptions?: WriteOptions): Promise<DeleteResult> {
+    const options = checkOptions(kvShapes.write, rawOptions)
     const bytes = this.#arguments.key(key)
     const condition = this.#condition(bytes, options)
     return this.#call('write', options, () => this.store.remove(bytes, condition))
@@ -312,10 +314,10 @@ export class ModelKV implements Store {
 
   async increment(
     key: KeyLike,
-    by: number | bigint = 1,
-    rawOptions: PutOptions = {},
+    by?: number | bigint,
+    rawOptions?: PutOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = checkOptions(optionTable.increment, rawOptions, key)
+    const options = checkOptions(kvShapes.put, rawOptions)
     const amount = incrementBy(by)
     const bytes = this.#arguments.key(key)
     const condition = this.#condition(bytes, options)
@@ -327,8 +329,8 @@ export class ModelKV implements Store {
     )
   }
 
-  async txn(request: TxnRequest, rawOptions: FenceOptions & LifetimeOptions = {}): Promise<TxnResult> {
-    const options = checkOptions(optionTable.transaction, rawOptions, request)
+  async txn(request: TxnRequest, rawOptions?: FenceOptions & LifetimeOptions): Promise<TxnResult> {
+    const options = checkOptions(kvShapes.change, rawOptions)
     return this.#transact(this.#arguments.txn(request, options), options)
   }
 
@@ -342,9 +344,9 @@ export class ModelKV implements Store {
 
   async batch(
     operations: readonly BatchOperation[],
-    rawOptions: FenceOptions & LifetimeOptions = {},
+    rawOptions?: FenceOptions & LifetimeOptions,
   ): Promise<BatchResult> {
-    const options = checkOptions(optionTable.transaction, rawOptions, operations)
+    const options = checkOptions(kvShapes.change, rawOptions)
     const checked = this.#arguments.batch(operations, options)
     if (checked === null) return { revision: 0 }
     const { revision } = await this.#transact(checked, options)
@@ -354,24 +356,28 @@ export class ModelKV implements Store {
   getOrPut(
     key: KeyLike,
     value: ValueSource,
-    options: FenceOptions & LifetimeOptions = {},
+    options?: FenceOptions & LifetimeOptions,
   ): Promise<KeyValue & { readonly created: boolean }> {
     return getOrPut(this.#conveniences, key, value, options)
   }
 
-  update(key: KeyLike, change: Updater, options: FenceOptions & LifetimeOptions = {}): Promise<KeyValue | undefined> {
+  update(key: KeyLike, change: Updater, options?: UpdateOptions): Promise<KeyValue | undefined> {
     return update(this.#conveniences, key, change, options)
   }
 
   updateMany(
     keys: readonly KeyLike[],
     change: ManyUpdater,
-    options: FenceOptions & LifetimeOptions = {},
+    options?: UpdateOptions,
   ): Promise<(KeyValue | undefined)[]> {
     return updateMany(this.#conveniences, keys, change, options)
   }
 
-  transaction<Result>(run: TransactionFunction<Result>, options: TransactionOptions = {}): Promise<Result> {
+  transaction<Result>(run: TransactionFunction<Result>, options?: TransactionOptions): Promise<Result> {
+    return runTransaction(this.#transactions, run, options)
+  }
+
+  get #transactions(): TransactionBackend {
     const { runtime, requestTimeoutMs } = this.#options
     const model: ModelTransactionOptions = {
       kv: this,
@@ -381,11 +387,15 @@ export class ModelKV implements Store {
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }
-    const backend = { ...this.#snapshotContext, requestTimeoutMs }
-    return runTransaction({ ...backend, begin: (remaining) => modelCoordinator(model, remaining) }, run, options)
+    return {
+      ...this.#snapshotContext,
+      owner: this,
+      requestTimeoutMs,
+      begin: (remaining) => modelCoordinator(model, remaining),
+    }
   }
 
-  snapshot(options: SnapshotOptions = {}): Promise<Snapshot> {
+  snapshot(options?: SnapshotOptions): Promise<Snapshot> {
     return openSnapshot(this.#snapshotContext, options)
   }
 
@@ -411,7 +421,7 @@ export class ModelKV implements Store {
     return { owner: this, runtime, limits: this.#options, snapshots }
   }
 
-  touch(key: KeyLike, options: FenceOptions & LifetimeOptions = {}): Promise<boolean> {
+  touch(key: KeyLike, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
     return touch(this.#conveniences, key, options)
   }
 
@@ -424,11 +434,17 @@ export class ModelKV implements Store {
   }
 
   get #conveniences(): ConvenienceOptions {
-    return { kv: this, ...this.#options, check: this.#arguments.checkTxn, turns: this.#turns }
+    return {
+      kv: this,
+      ...this.#options,
+      check: this.#arguments.checkTxn,
+      turns: this.#turns,
+      inTransaction: (keys, change, options) => runUpdate(this.#transactions, keys, change, options),
+    }
   }
 
-  async count(options: ScanOptions = {}): Promise<number> {
-    return this.#count(checkOptions(optionTable.scan, options), () => this.store)
+  async count(options?: ScanOptions): Promise<number> {
+    return this.#count(checkOptions(kvShapes.scan, options), () => this.store)
   }
 
   #count(options: ScanOptions, storeOf: () => ModelStore): Promise<number> {
@@ -437,25 +453,25 @@ export class ModelKV implements Store {
     return this.#call('read', options, () => storeOf().page(range, limit).length)
   }
 
-  keys(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
+  keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
     return keysOf(this.scan(options))
   }
 
-  values(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
+  values(options?: ScanOptions): AsyncIterable<Uint8Array> {
     return valuesOf(this.scan(options))
   }
 
-  scan(options: ScanOptions = {}): AsyncIterable<KeyValue> {
+  scan(options?: ScanOptions): AsyncIterable<KeyValue> {
     try {
-      return this.#scan(copyScanOptions(checkOptions(optionTable.scan, options)))
+      return this.#scan(copyScanOptions(checkOptions(kvShapes.scan, options)))
     } catch {
       // The iteration reports invalid options.
-      return this.#scan(options)
+      return this.#scan(options!)
     }
   }
 
   async *#scan(rawOptions: ScanOptions, storeOf = () => this.store): AsyncGenerator<KeyValue> {
-    const options = checkOptions(optionTable.scan, rawOptions)
+    const options = checkOptions(kvShapes.scan, rawOptions)
     const { pageEntries = this.#options.pageEntries } = options
     // Unlike a cluster, the model accepts a fraction.
     checkPageEntries(Math.floor(pageEntries), defaultLimits)
@@ -475,8 +491,8 @@ export class ModelKV implements Store {
     }
   }
 
-  watch(rawOptions: WatchOptions = {}): Watch {
-    const options = checkOptions(optionTable.watch, rawOptions)
+  watch(rawOptions?: WatchOptions): Watch {
+    const options = checkOptions(kvShapes.watch, rawOptions)
     const range = this.#arguments.watchRange(options)
     return new WatchStream(options, range, this.#watches, { clusterId: () => modelClusterId, joined: null })
   }

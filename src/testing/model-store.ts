@@ -12,8 +12,8 @@
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
+import { checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
@@ -195,7 +195,7 @@ export class ModelStore {
     return this.#entries.get(modelKey(key))?.lifetime
   }
 
-  write(key: Uint8Array, value: Uint8Array, condition: ModelCondition = {}, lifetime?: ModelLifetime): WriteResult {
+  write(key: Uint8Array, value: Uint8Array, condition?: ModelCondition, lifetime?: ModelLifetime): WriteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)
     this.#check(key, condition)
@@ -211,7 +211,7 @@ export class ModelStore {
     return { version: entry.version, revision: entry.revision }
   }
 
-  remove(key: Uint8Array, condition: ModelCondition = {}): DeleteResult {
+  remove(key: Uint8Array, condition?: ModelCondition): DeleteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)
     this.#check(key, condition)
@@ -227,7 +227,7 @@ export class ModelStore {
   increment(
     key: Uint8Array,
     by: bigint,
-    condition: ModelCondition = {},
+    condition?: ModelCondition,
     lifetime?: () => ModelLifetime | undefined,
   ): WriteResult & { readonly value: bigint } {
     const before = this.#entries.get(modelKey(key))
@@ -254,8 +254,8 @@ export class ModelStore {
 
   transact(
     { compares, branches }: Transaction,
-    condition: ModelCondition = {},
-    lifetimeOf: (requested: WantedLifetime) => ModelLifetime | undefined = () => undefined,
+    condition?: ModelCondition,
+    lifetimeOf?: (requested: WantedLifetime) => ModelLifetime | undefined,
   ): TxnResult {
     this.#checkFence(condition)
     const succeeded = compares.every((compare) => holds(compare, this.#entries.get(modelKey(compare.key))))
@@ -278,7 +278,7 @@ export class ModelStore {
         return { deleted: before !== undefined, revision }
       }
       const version = (before?.version ?? 0) + 1
-      after.set(id, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime: lifetimeOf(lifetime) })
+      after.set(id, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime: lifetimeOf?.(lifetime) })
       return { version, revision }
     }
     const results = branches[succeeded ? 0 : 1].map(run)
@@ -311,13 +311,13 @@ export class ModelStore {
     })
   }
 
-  #checkFence({ fence }: ModelCondition): void {
+  #checkFence({ fence }: ModelCondition = {}): void {
     if (fence === undefined) return
     const found = this.#entries.get(modelKey(fence.key)) ?? absent
     if (found.revision !== fence.revision) throw fenceError(fence, found)
   }
 
-  #check(key: Uint8Array, condition: ModelCondition): void {
+  #check(key: Uint8Array, condition: ModelCondition = {}): void {
     this.#checkFence(condition)
     const found = this.#entries.get(modelKey(key)) ?? absent
     const { ifVersion = found.version, ifRevision = found.revision } = condition

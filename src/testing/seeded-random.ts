@@ -6,8 +6,8 @@
  * passes BigCrush.
  */
 
+import { checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 
 /** Hashes a string to 32 bits, using FNV-1a with a final avalanche step. */
 function hash32(input: string, start: number): number {

@@ -11,11 +11,15 @@
  */
 
 import { pendingImports } from '../base/on-demand.js'
+import { number, shape } from '../base/options/option-kinds.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { afterTick, type Cancel, type Runtime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
 import { isYielding } from '../base/yielding.js'
 import { SeededRandom } from './seeded-random.js'
+
+const processShape = shape({ clockRate: number })
+const settleShape = shape({ maxSimulatedMs: number, maxEvents: number })
 
 /** The wall clock time at which every simulation starts. */
 const simulationEpochMs = 1_700_000_000_000
@@ -116,8 +120,9 @@ export class SimulatedRuntime implements Runtime {
    * Creates a simulated process, which can be paused as if by SIGSTOP. `clockRate` is the speed of its clock (default:
    * 1).
    */
-  process(name: string, options: { readonly clockRate?: number | undefined } = {}): SimulatedProcess {
-    return new SimulatedProcess(this, this.stream(`process ${name}`), options.clockRate ?? 1)
+  process(name: string, options?: { readonly clockRate?: number | undefined }): SimulatedProcess {
+    const { clockRate = 1 } = checkOptions(processShape, options)
+    return new SimulatedProcess(this, this.stream(`process ${name}`), clockRate)
   }
 
   /** Resolves after `delayMs` of simulated time. */
@@ -136,7 +141,8 @@ export class SimulatedRuntime implements Runtime {
    * const kv = new ModelKV({ runtime })
    * await runtime.settle(kv.put('k', 'v'))
    */
-  async settle<T>(promise: Promise<T> | (() => Promise<T>), options: SettleOptions = {}): Promise<T> {
+  async settle<T>(promise: Promise<T> | (() => Promise<T>), rawOptions?: SettleOptions): Promise<T> {
+    const options = checkOptions(settleShape, rawOptions)
     const endMs = this.#nowMs + (options.maxSimulatedMs ?? 86_400_000)
     const maxEvents = this.#eventsRun + (options.maxEvents ?? 20_000_000)
     const awaited = typeof promise === 'function' ? promise() : promise

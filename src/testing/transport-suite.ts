@@ -13,7 +13,7 @@ import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus } from '../base/options/options.js'
 import type { Address, PeerState, Transport } from '../transport/transport.js'
 import { runCluster } from './transport-cluster.js'
 

@@ -17,15 +17,14 @@ import {
   checkArgument,
   checkOptions,
   checkPart,
+  checkSurplus,
   noOptions,
-  optionTable,
-  partTable,
   takeOptions,
   withDefaults,
 } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { transportShapes } from './option-shapes.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from './transport.js'
 
 /** The faults of a link between two endpoints, in one direction. Probabilities range from 0 to 1. */
@@ -159,7 +158,7 @@ export class MemoryNetwork {
 
   constructor(rawOptions: MemoryNetworkOptions = noOptions) {
     checkSurplus('new MemoryNetwork', 1, arguments)
-    const options = takeOptions(optionTable.network, rawOptions)
+    const options = takeOptions(transportShapes.network, rawOptions)
     this.runtime = options.runtime ?? systemRuntime
     this.#random = seededRandom(options.seed ?? 1)
     this.#faults = withDefaults(reliable, options.faults)
@@ -179,12 +178,12 @@ export class MemoryNetwork {
    */
   transport(
     address: Address,
-    options: {
+    options?: {
       /** The scheduler through which this endpoint receives frames. Default: the network's. */
       readonly runtime?: Runtime | undefined
-    } = noOptions,
+    },
   ): Transport {
-    return new MemoryTransport(this, address, checkOptions(optionTable.networkEndpoint, options).runtime ?? null)
+    return new MemoryTransport(this, address, checkOptions(transportShapes.networkEndpoint, options).runtime ?? null)
   }
 
   /**
@@ -196,13 +195,13 @@ export class MemoryNetwork {
    */
   crash(
     address: Address,
-    options: {
+    options?: {
       /** Does not notify the peers, as when a machine is lost. Default: false. */
       readonly silent?: boolean | undefined
-    } = noOptions,
+    },
   ): void {
     checkArgument('address', address, string)
-    const { silent = false } = checkOptions(optionTable.crash, options)
+    const { silent = false } = checkOptions(transportShapes.crash, options)
     this.#endpoints.get(address)?.crash(silent)
   }
 
@@ -213,7 +212,7 @@ export class MemoryNetwork {
    * network.setFaults({ dropProbability: 0.1 })
    */
   setFaults(faults: PartialOptions<LinkFaults>): void {
-    checkPart(partTable.faults, faults, 'the faults')
+    checkPart(transportShapes.faults, faults, 'the faults')
     this.#faults = withDefaults(reliable, faults)
   }
 
@@ -227,7 +226,7 @@ export class MemoryNetwork {
   setLink(from: Address, to: Address, faults: PartialOptions<LinkFaults> | undefined): void {
     checkArgument('from', from, string)
     checkArgument('to', to, string)
-    if (faults !== undefined) checkPart(partTable.faults, faults, 'the faults')
+    if (faults !== undefined) checkPart(transportShapes.faults, faults, 'the faults')
     if (faults === undefined) this.#links.delete(linkKey(from, to))
     else this.#links.set(linkKey(from, to), withDefaults(reliable, faults))
   }
@@ -241,14 +240,14 @@ export class MemoryNetwork {
   cut(
     from: Address,
     to: Address,
-    options: {
+    options?: {
       /** Blocks only the frames from `from` to `to`. Default: false. */
       oneWay?: boolean | undefined
-    } = noOptions,
+    },
   ): void {
     checkArgument('from', from, string)
     checkArgument('to', to, string)
-    const { oneWay = false } = checkOptions(optionTable.cut, options)
+    const { oneWay = false } = checkOptions(transportShapes.cut, options)
     this.#blockedLinks.add(linkKey(from, to))
     if (!oneWay) this.#blockedLinks.add(linkKey(to, from))
   }

@@ -6,7 +6,7 @@
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { transport as transportKind } from '../base/options/option-kinds.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { checkSurplus } from '../base/options/options.js'
 import { markPortable, type TransportCopy } from './portable.js'
 import type {
   Address,

@@ -20,15 +20,14 @@
 import type { Socket } from 'node:net'
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { rememberOptions } from '../base/options/refusals.js'
+import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Cancel, systemRuntime } from '../base/runtime.js'
-import { checkSurplus } from '../base/surplus-arguments.js'
+import { transportShapes } from './option-shapes.js'
 import { markPortable, type TransportCopy, type TransportHandle } from './portable.js'
 import { Acceptor } from './tcp/acceptor.js'
 import { TcpCounters } from './tcp/connection.js'
-import { credentialsOf, rejectUndefinedCredentials, type TcpSecurity } from './tcp/credentials.js'
+import { credentialsOf, type TcpSecurity } from './tcp/credentials.js'
 import { Dialer } from './tcp/dialer.js'
 import { Endpoint, revokedCredentials } from './tcp/endpoint.js'
 import { listenTarget, type TcpOptions } from './tcp/options.js'
@@ -73,8 +72,7 @@ export class TcpTransport implements Transport {
 
   constructor(options: TcpOptions = noOptions) {
     checkSurplus('new TcpTransport', 1, arguments)
-    const checked = takeOptions(optionTable.tcp, options)
-    rejectUndefinedCredentials(options)
+    const checked = takeOptions(transportShapes.tcp, options)
     this.#endpoint = new Endpoint(checked, this.counters, () => this.#scheduleSweep())
     this.#dialer = new Dialer(this.#endpoint)
     this.#acceptor = new Acceptor(this.#endpoint, (address) => this.#dialer.onPeerUp(address))
@@ -85,7 +83,6 @@ export class TcpTransport implements Transport {
       10,
       Math.min(maxSweepIntervalMs, Math.min(handshakeTimeoutMs, frameTimeoutMs, silenceTimeoutMs, pingIntervalMs) / 4),
     )
-    rememberOptions(this, checked)
     this.#plainOptions = plainOptions(checked)
     const { counters } = this
     markPortable(this, {
@@ -134,15 +131,13 @@ export class TcpTransport implements Transport {
    * transport.secure({ secret: [newSecret, oldSecret] })
    */
   secure(security: TcpSecurity): void {
-    const checked = takeOptions(optionTable.tcpSecurity, security, this)
-    rejectUndefinedCredentials(security)
+    const checked = takeOptions(transportShapes.tcpSecurity, security)
     const endpoint = this.#endpoint
     const { secret: _secret, tls: _tls, clients: _clients, insecureAllowPlain: _plain, ...others } = endpoint.options
     const options = { ...others, ...checked }
     listenTarget(options)
     endpoint.credentials = credentialsOf(options, endpoint.credentials)
     endpoint.options = options
-    rememberOptions(this, options)
     this.#plainOptions = plainOptions(options)
     this.#copy?.secure(plainSecurity(checked))
     this.#acceptor.reloadCredentials()

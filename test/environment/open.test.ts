@@ -153,19 +153,19 @@ describe('open', () => {
     })
   })
 
-  it('gives a local store its logger and tuning', () =>
-    withWarnings('QUORATE_OPTION', async (messages) => {
-      const lines: string[] = []
-      const logger = { info() {}, warn() {}, error: (line: string) => lines.push(line) }
-      await using store = await openLocal({ location, logger, tuning: { oldVersionBytes: 1000, flushBytes: 1 } })
-      expect(messages.join()).to.match(/for flushBytes$/)
-      await store.kv.put('a', 'x'.repeat(5000))
-      await using snapshot = await store.kv.snapshot()
-      await store.kv.put('a', '')
-      expect(await failureOf(snapshot.get('a'))).to.include({ code: 'SNAPSHOT_LOST' })
-      store.fail(new Error('the disk broke'))
-      expect(lines.join()).to.include('the disk broke')
-    }))
+  it('gives a local store its logger and the tuning that applies to it', async () => {
+    const lines: string[] = []
+    const logger = { info() {}, warn() {}, error: (line: string) => lines.push(line) }
+    const tuning = { oldVersionBytes: 1000, flushBytes: 1 }
+    expect(String(await failureOf(openLocal({ location, tuning })))).to.include('Unknown option `flushBytes`')
+    await using store = await open({ location, env: {}, logger, tuning })
+    await store.kv.put('a', 'x'.repeat(5000))
+    await using snapshot = await store.kv.snapshot()
+    await store.kv.put('a', '')
+    expect(await failureOf(snapshot.get('a'))).to.include({ code: 'SNAPSHOT_LOST' })
+    store.fail(new Error('the disk broke'))
+    expect(lines.join()).to.include('the disk broke')
+  })
 
   for (const line of ['', '_BOOTSTRAP=a=a'])
     it(`serves the status of ${line ? 'a member' : 'a local store'} by Request and Response`, async () => {

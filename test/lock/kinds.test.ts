@@ -1,6 +1,7 @@
 /** Tests shared locks, semaphores, elections, `acquireAll`, and the calls for operators. */
 import { expect } from 'chai'
 import { ConditionFailedError, InvalidArgumentError } from '../../src/base/errors.js'
+import type { Fence } from '../../src/kv/kv.js'
 import {
   createFence,
   createLocks,
@@ -481,7 +482,7 @@ describe('createFence', () => {
 })
 
 describe('a lock holder', () => {
-  it('gets a scope that can be spread and keeps its signal, even if the lock has no guard', async () => {
+  it('gets a scope that can be spread and keeps its signal and its guard', async () => {
     const world = new World(20)
     const spread = await world.runtime.settle(
       world
@@ -489,8 +490,41 @@ describe('a lock holder', () => {
         .locks.lock('l')
         .run((scope) => ({ ...scope })),
     )
-    expect(Object.keys(spread)).to.have.members(['token', 'signal', 'handle'])
+    expect(Object.keys(spread)).to.have.members(['token', 'guard', 'signal', 'handle'])
     expect(spread.signal).to.equal(spread.handle.signal)
+  })
+
+  it('can fence a transaction with a lock that has no tag, but no plain write in another shard', async () => {
+    const world = new World(20)
+    const { locks, kv } = world.client('a')
+    await world.runtime.settle(async () => {
+      const write = (fence: Fence) => kv.transaction((tx) => tx.put('total', '1'), { fence })
+      const fence = await locks.lock('invoices').run(async ({ guard }) => {
+        await write(guard)
+        expect(await rejection(kv.put('total', '2', { fence: guard }))).to.include({ code: 'CROSS_SHARD' })
+        return guard
+      })
+      expect(await rejection(write(fence))).to.include({ code: 'FENCED' })
+      expect(await kv.get('total')).to.include({ version: 1 })
+    })
+  })
+
+  it('cannot be a generator or return one, whose body would run after the release', async () => {
+    const world = new World(20)
+    const { locks } = world.client('a')
+    async function* rows() {
+      yield 1
+    }
+    await world.runtime.settle(async () => {
+      for (const run of [rows, () => rows(), rows.bind(null)])
+        for (const call of [
+          () => locks.lock('l').run(run),
+          () => locks.withLock('l', {}, run),
+          () => locks.semaphore('l', 2).run(run),
+        ])
+          expect(String(await rejection(call()))).to.include('generator')
+      expect((await locks.inspect('l')).holder).to.equal(null)
+    })
   })
 
   it('can fence its writes with a copy of its scope', async () => {

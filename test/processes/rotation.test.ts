@@ -117,7 +117,11 @@ describe('a cluster of quorate serve under load', () => {
     expect(await failureOf(call)).to.have.property('code', code)
 
   it('changes its secret, and restricts and revokes a connected client', async () => {
-    const [current, next, shopSecret] = ['c', 'n', 's'].map((letter) => `hush${letter.repeat(40)}`)
+    const [current, next, shopSecret] = ['c', 'n', 's'].map((letter) => `hush${letter.repeat(40)}`) as [
+      string,
+      string,
+      string,
+    ]
     const files =
       (secrets: string, ...entries: object[]) =>
       () => ({ SECRET_FILE: secrets, CLIENTS_FILE: JSON.stringify(entries) })
@@ -170,7 +174,7 @@ describe('a cluster of quorate serve under load', () => {
     await roll(files(old, old, ca))
     await roll(files(old, next, ca), 'QUORATE_TLS_KEY does not match')
     await roll(files(next, next, ca))
-    transport.secure({ tls: next!.get('operator') })
+    transport.secure({ tls: next!.get('operator')! })
     await roll(files(next, next, nextCa))
     await expectCode(connect(tcp({ tls })), 'UNAUTHENTICATED')
     await finish(client)

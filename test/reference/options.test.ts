@@ -25,15 +25,18 @@ import { each, minuteMs, nothing } from './support/trial.js'
 const sections = [...readSections('options.md')].filter(([, rows]) => rows.length > 0)
 const trials = { ...storeTrials, ...jobTrials, ...nodeTrials, ...transportTrials }
 
-const range = ['prefix', 'gt', 'gte', 'lt', 'lte']
+const deletion = ['gt', 'gte', 'lt', 'lte', 'limit']
 const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
-  tcp: ['secret', 'tls'],
-  'transport.secure': ['secret', 'tls'],
-  'An entry of clients': ['prefix'],
-  'kv.clear': range,
-  'view.clear with keys of several parts': range,
-  'db.clear': range,
-  'toKv with a view': range,
+  everywhere: ['ifVersion', 'ifRevision', 'fence', 'lease', 'key', 'prefix', 'encryptionKey', 'allow', 'tls'],
+  tcp: ['secret'],
+  'transport.secure': ['secret'],
+  'An entry of clients': ['readOnly'],
+  'The request of kv.txn': ['if'],
+  'A condition of kv.txn': ['version', 'revision', 'value', 'absent'],
+  'kv.clear': deletion,
+  'view.clear with keys of several parts': deletion,
+  'db.clear': deletion,
+  'toKv with a view': deletion,
 }
 
 /** The trial of the section would also fail if one of these options were omitted. */
@@ -127,9 +130,10 @@ describe('the options of the reference', () => {
         faults.push(`${name}: ${inspect(value, { depth: 0, maxStringLength: 20 })}: ${error ?? 'accepted'}`)
     }
     for (const value of valid) await check(value, (error) => error === undefined)
-    if (refusingUndefined[title]?.includes(name)) await check(undefined, (error) => /is undefined/.test(`${error}`))
-    else if (!row.isRequired && !neededByTrial[title]?.includes(name))
-      await check(undefined, (error) => error === undefined)
+    const isNeeded = row.isRequired || neededByTrial[title]?.includes(name)
+    if (refusingUndefined[title]?.includes(name) || (!isNeeded && refusingUndefined.everywhere!.includes(name)))
+      await check(undefined, (error) => /is undefined/.test(`${error}`))
+    else if (!isNeeded) await check(undefined, (error) => error === undefined)
     for (const value of limitsOf(row, 1)) await check(value, isRefusal)
     let advisedMax: number | undefined
     for (const value of extremesOf(row, valid[0]))

@@ -7,12 +7,6 @@ import { isThorough, smallerCampaigns, thoroughMark } from './thorough.js'
 
 let thoroughTests = 0
 
-// The package calls its own public methods, and must not blame an application for what it passes to them. It never
-// calls a QuorateLevel, to which tests pass odd values on purpose.
-process.on('warning', (warning: Error & { code?: string }) => {
-  if (warning.code === 'QUORATE_IGNORED_ARGUMENT' && !warning.message.startsWith('quorate: db.')) throw warning
-})
-
 function removeThoroughTests(suite: Mocha.Suite): void {
   const kept = suite.tests.filter((test) => !test.fullTitle().includes(thoroughMark))
   thoroughTests += suite.tests.length - kept.length

@@ -76,7 +76,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   shard: { sources: ['base', 'transport', 'raft', 'kv', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
   lock: {
-    sources: ['base', 'kv/kv.ts', 'kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/sharding.ts'],
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
@@ -113,13 +113,14 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   level: {
-    sources: ['base', 'kv/kv.ts', 'kv/extended-kv.ts', 'kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/extended-kv.ts', 'kv/sharding.ts'],
     packages: ['abstract-level'],
   },
   queue: {
     sources: [
       'base',
       'kv/kv.ts',
+      'kv/option-shapes.ts',
       'kv/partitions.ts',
       'kv/sharding.ts',
       'kv/store.ts',
@@ -129,7 +130,15 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   plugins: {
-    sources: ['base', 'kv/kv.ts', 'kv/store.ts', 'kv/transaction.ts', 'kv/view.ts', 'kv/codec/expiry.ts'],
+    sources: [
+      'base',
+      'kv/kv.ts',
+      'kv/option-shapes.ts',
+      'kv/store.ts',
+      'kv/transaction.ts',
+      'kv/view.ts',
+      'kv/codec/expiry.ts',
+    ],
     packages: ['node:'],
   },
   opentelemetry: { sources: ['base', 'mapreduce/api/job-handle.ts'], packages: ['node:', '@opentelemetry/api'] },

@@ -218,7 +218,7 @@ export class NodeTransactions {
       hasReturned = true
       return run
     }
-    const run = await kv.transaction(program, { ...wait, fence, readOnly: kind === 'audit' })
+    const run = await kv.transaction(program, { ...wait, ...(fence && { fence }), readOnly: kind === 'audit' })
     if (!process.alive) return
     if (kind === 'audit') this.ledger.checkTotal(call, run.found)
     if (run.writes.size === 0) this.ledger.checkReads(call, run)

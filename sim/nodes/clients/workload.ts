@@ -181,7 +181,7 @@ export class NodeWorkload {
           return
         }
         case 'txn': {
-          const compare = condition === 'none' ? [] : [{ key: keyName(key), version: ifVersion.ifVersion }]
+          const compare = condition === 'none' ? [] : [{ key: keyName(key), version: ifVersion.ifVersion! }]
           const branches = [operation.steps, operation.otherwise].map((steps) =>
             steps.map((step) => this.#step(step, operation, number, expiry)),
           )

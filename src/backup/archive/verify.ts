@@ -7,7 +7,7 @@
 import type { RestorablePeriod, TimelineReport, VerifyArchiveOptions } from '../../base/archive-types.js'
 import { RefusedError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
-import { signalOf } from '../backup.js'
+import { signalOf } from '../../base/signals.js'
 import { isUnreadable } from './envelope.js'
 import { findTimelines, type Listing, listTimeline } from './selection.js'
 import { checkRestoreSource, maxSilenceMs } from './settings.js'

@@ -6,12 +6,13 @@
  * 2. Every finding is delivered before the backup's end block is written.
  * 3. Entries and findings are produced in short slices, and the next slice waits for their consumers.
  */
+
 import { Writable } from 'node:stream'
 import { Writer } from '../../base/codec.js'
 import { messageOf, QuorateError } from '../../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions, noOptions } from '../../base/options/options.js'
 import { systemRuntime } from '../../base/runtime.js'
-import { unlessAborted } from '../../base/signals.js'
+import { signalOf, unlessAborted } from '../../base/signals.js'
 import { yieldTick } from '../../base/waiting.js'
 import { DamagedDatabase } from '../../engine/storage/leveldb/corruption/damaged-database.js'
 import { verifyFiles } from '../../engine/storage/leveldb/corruption/verify-files.js'
@@ -19,7 +20,8 @@ import { isIndexKey, recordPrefixLength, valuePrefix } from '../../engine/storag
 import { isIntact } from '../../engine/storage/state/stored-record.js'
 import { type SavedEntry, writeSavedEntry } from '../../kv/codec/saved-entry.js'
 import type { TransferRecord } from '../../snapshot/messages.js'
-import { type BackupOptions, type BackupProgress, checkDestination, signalOf, writeBackup } from '../backup.js'
+import { type BackupOptions, type BackupProgress, checkDestination, writeBackup } from '../backup.js'
+import { backupShapes } from '../option-shapes.js'
 import { DamagedState } from './damaged-state.js'
 import { Findings, type SalvageFinding } from './findings.js'
 import { KeySalvage } from './key-salvage.js'
@@ -53,7 +55,7 @@ export async function salvageLocal(
   writable: Writable,
   options: SalvageOptions = noOptions,
 ): Promise<SalvageSummary> {
-  const checked = checkOptions(optionTable.salvage, options)
+  const checked = checkOptions(backupShapes.salvage, options)
   checkDestination(writable)
   return salvage(location, writable, checked, false)
 }
@@ -61,7 +63,7 @@ export async function salvageLocal(
 /** Implements the public function of this name (node/offline.ts). */
 export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
   const discard = new Writable({ write: (_chunk, _encoding, done) => done() })
-  return salvage(location, discard, checkOptions(optionTable.salvage, options), true)
+  return salvage(location, discard, checkOptions(backupShapes.salvage, options), true)
 }
 
 async function salvage(

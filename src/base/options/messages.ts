@@ -2,6 +2,7 @@
  * Builds the parts of error messages about invalid arguments: a description of the value that was passed, and the
  * option name that was probably intended. This code runs only after validation has failed.
  */
+import { types } from 'node:util'
 
 /** Describes a value in a few words. It never prints the whole content, which may be large or secret. */
 export function describe(value: unknown): string {
@@ -10,6 +11,7 @@ export function describe(value: unknown): string {
   if (typeof value === 'string')
     return value.length >= 32 ? `a string of ${value.length} characters` : JSON.stringify(value)
   if (typeof value === 'number' || typeof value === 'boolean') return String(value)
+  if (types.isGeneratorFunction(value)) return 'a generator function'
   if (typeof value !== 'object') return typeof value === 'bigint' ? `the bigint ${value}` : `a ${typeof value}`
   if (Array.isArray(value)) return 'an array'
   const { name } = (value as { constructor?: { name?: unknown } }).constructor ?? {}
@@ -29,6 +31,7 @@ const aliases: Readonly<Record<string, readonly string[]>> = {
   limit: ['count', 'take', 'top'],
   reverse: ['desc', 'descending', 'backwards'],
   keysOnly: ['values', 'withoutValues'],
+  fence: ['guard', 'handle'],
   cursor: ['since', 'resume', 'resumeAfter', 'startRevision'],
   location: ['path', 'dir', 'directory', 'folder', 'dataDir', 'file'],
   listen: ['port', 'host', 'address', 'bind'],

@@ -17,6 +17,8 @@ export interface Kind {
   /** The options nested inside this one. */
   readonly nestedShape?: Shape
   readonly isRequired?: true
+  /** If set, an option that is present but undefined is refused with this advice. */
+  readonly ifUndefined?: string
 }
 
 const rejectAll = () => false
@@ -49,6 +51,11 @@ export const time: Kind = { expected: 'a Date or a number', type: 'number', acce
 export const string: Kind = { expected: 'a string', type: 'string', accepts: rejectAll }
 export const boolean: Kind = { expected: 'true or false', type: 'boolean', accepts: rejectAll }
 export const callback: Kind = { expected: 'a function', type: 'function', accepts: rejectAll }
+/** The body of a generator would run only after its caller has taken the work for done. */
+export const work: Kind = {
+  expected: 'a function that is not a generator',
+  accepts: (value) => typeof value === 'function' && !types.isGeneratorFunction(value),
+}
 export const record: Kind = { expected: 'an object', accepts: isObject }
 export const list: Kind = { expected: 'an array', accepts: Array.isArray }
 export const iterable: Kind = {
@@ -127,7 +134,7 @@ export const runtime: Kind = {
   accepts: (value) => hasMethods(value, 'nowMs', 'defer', 'schedule'),
 }
 
-/** An object with nested options. Inside it, the options of other calls are not tolerated. */
+/** An object with nested options. */
 export function nested(nestedShape: Shape): Kind {
   return { expected: 'an object', accepts: isObject, nestedShape }
 }
@@ -144,6 +151,17 @@ export function booleanOr({ nestedShape }: Kind): Kind {
 export function required(kind: Kind): Kind {
   return { ...kind, isRequired: true }
 }
+
+/**
+ * An option that selects, guards or protects data. If an unset variable counted as an omitted option, the call would
+ * cover more keys or lose its protection.
+ */
+export function defined(kind: Kind, ifUndefined = 'pass a value, or leave the option out'): Kind {
+  return { ...kind, ifUndefined }
+}
+
+/** The options of every call that waits. */
+export const waitShape = shape({ signal, timeoutMs: number })
 
 /** Like `Partial`, but each option also accepts `undefined` under `exactOptionalPropertyTypes`. */
 export type PartialOptions<Options> = { [Name in keyof Options]?: Options[Name] | undefined }

@@ -1,54 +1,40 @@
 /**
- * Validates the names and types of a caller's options before the call does any work.
+ * Validates a caller's options and arguments before the call does any work. Each layer declares the shapes of its own
+ * calls (option-kinds.ts).
  *
  * Invariants:
- * 1. A name that no call of the package accepts is rejected. foreign-options.ts decides on a name of another call.
- * 2. An option whose value is undefined counts as omitted, unless it selects what a call deletes.
+ * 1. A name that the call lacks is refused, whatever its value. So are options or a function for which the call has no
+ *    parameter.
+ * 2. An option whose value is undefined counts as omitted, unless its kind is `defined`.
  * 3. The returned object reads like the caller's object, even after it is spread: inherited and computed options become
- *    own properties. It contains no foreign option, so none reaches an inner call that would honour it.
+ *    own properties.
  * 4. Checking a plain object of the call's own options allocates no memory.
  */
 
+import { types } from 'node:util'
 import { InvalidArgumentError } from '../errors.js'
-import { warnOnce } from '../warn-once.js'
-import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-options.js'
 import { describe, likelyName } from './messages.js'
 import { isObject, isOfKind, type Kind, type PartialOptions, type Shape } from './option-kinds.js'
-import { condition, levelOperation, operation, options as optionTable, parts } from './option-table.js'
-import { type ForeignOption, isTokenOfScope, isUnfencedLockScope } from './refusals.js'
 
 /** A shape that has a kind for every property of an options type. */
 export type ShapeOf<Options> = { readonly [Name in keyof Options]-?: Kind }
 
-/** Whether a name that is no option of the call is data, which the check passes over. */
-type IsData = (name: string, options: object, shape: Shape) => boolean
+/** Whether a name that the shape lacks is an option of another package, which the check passes over. */
+export type IsForeign = (name: string, value: unknown, shape: Shape) => boolean
 
-const nothingIsData: IsData = () => false
+/** An error lists the options of a call only up to this number. */
+const maxListedOptions = 14
 
-const entryNames: ReadonlySet<string> = new Set(['key', 'value', 'version', 'revision', 'created', 'type', 'isLast'])
-
-/** A field of an entry or event that the caller spread in. A `version` without its `key` was meant as a condition. */
-const isEntryField: IsData = (name, input) =>
-  entryNames.has(name) && ('key' in input || (name !== 'version' && name !== 'revision'))
-
-/** Other packages add their own options in abstract-level, so only what looks like one of ours is checked. */
-const isOfOtherPackage: IsData = (name, _options, shape) =>
-  !shareableNames.has(name) && (entryNames.has(name) || likelyName(name, Object.keys(shape)) === undefined)
-
-/** The default for calls without options. It avoids both an allocation and the validation. */
+/** What a call without options gets. It avoids both an allocation and the validation. */
 export const noOptions: Readonly<Record<string, never>> = Object.freeze({})
 
-/**
- * Validates the options of a frequent call, which must have no nested options. `subject` is what the call acts on: its
- * keys or operations, or the object whose method it is. Throws InvalidArgumentError.
- */
+/** Validates the options of a frequent call, which must have no nested options. Throws InvalidArgumentError. */
 export function checkOptions<Options extends object>(
   shape: ShapeOf<NoInfer<Options>>,
-  options: Options,
-  subject?: unknown,
+  options: Options | undefined,
 ): Options {
-  if (options === noOptions) return options
-  const hasOnlyOwn = checkNames(shape as Shape, options, '', nothingIsData, subject)
+  if (options === undefined || options === noOptions) return noOptions as Options
+  const hasOnlyOwn = checkNames(shape as Shape, options, '')
   const prototype = Object.getPrototypeOf(options)
   return hasOnlyOwn && (prototype === Object.prototype || prototype === null)
     ? options
@@ -61,40 +47,21 @@ export function checkOptions<Options extends object>(
  */
 export function takeOptions<Options extends object>(
   shape: ShapeOf<NoInfer<Options>>,
-  options: Options,
-  subject?: unknown,
+  options: Options = noOptions as Options,
+  isForeign?: IsForeign,
 ): Options {
-  checkNames(shape as Shape, options, '', nothingIsData, subject)
+  checkNames(shape as Shape, options, '', isForeign)
   return copyOptions(shape as Shape, options, '') as Options
 }
 
-/**
- * Checks the range of a `clear`, in which a misspelt variable would delete too much. An undefined selector is refused if
- * it is the only bound, or if the call would reach an end of the store or both ends of a view. Otherwise it may mean an
- * open end, and causes a warning. It needs the caller's own object, because a copy has no such options.
- */
-export function checkSelectors(options: object, scope: 'store' | 'view' | 'level'): void {
-  for (const name of ['key', 'keys'])
-    if (name in options && Reflect.get(options, name) === undefined)
-      throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
-  const named = ['gt', 'gte', 'lt', 'lte', 'prefix'].filter((name) => name in options)
-  const unset = named.filter((name) => Reflect.get(options, name) === undefined)
-  if (unset.length === 0) return
-  const bounds = named.filter((name) => name !== 'prefix')
-  const problem = `\`${unset[0]}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`
-  // An empty prefix or lower bound excludes no key.
-  const has = (name: string) => (Reflect.get(options, name) ?? '').length !== 0
-  const [hasStart, hasEnd] = [['prefix', 'gt', 'gte'].some(has), ['prefix', 'lt', 'lte'].some(has)]
-  const isConfined = scope === 'store' ? hasStart && hasEnd : hasStart || hasEnd
-  // abstract-level takes an undefined bound for the key "undefined", so it is never an open end.
-  if (scope === 'level' || !isConfined || (bounds.length === 1 && unset.includes(bounds[0]!)))
-    throw new InvalidArgumentError(problem)
-  warnOnce('QUORATE_OPTION', problem)
-}
-
-/** Validates an object that belongs to a single call, and rejects every unknown name. Throws InvalidArgumentError. */
-export function checkPart<Part extends object>(shape: ShapeOf<NoInfer<Part>>, part: Part, label: string): void {
-  checkNames(shape as Shape, part, label, nothingIsData)
+/** Validates a part of an argument, such as an operation. `label` names it in errors. Throws InvalidArgumentError. */
+export function checkPart<Part extends object>(
+  shape: ShapeOf<NoInfer<Part>>,
+  part: Part,
+  label: string,
+  isForeign?: IsForeign,
+): void {
+  checkNames(shape as Shape, part, label, isForeign)
 }
 
 /** Like `checkPart`, but also rejects a part that lacks a required field. */
@@ -102,65 +69,62 @@ export function checkCompletePart(shape: Shape, part: object, name: string): voi
   copyNested(shape, part, name)
 }
 
-/**
- * Validates an operation of a transaction, tolerating an entry or harmless options that the caller spread into it.
- * Throws InvalidArgumentError.
- */
-export function checkOperation(input: object): void {
-  checkNames(operation, input, 'an operation', isEntryField, input)
-}
-
-/**
- * Extracts the store's options from those passed to the abstract-level interface. Other packages add their own options
- * there, so an unknown name is rejected only if it looks like a misspelling of one of ours. Throws
- * InvalidArgumentError.
- */
-export function pickOptions<Options extends object>(
-  shape: ShapeOf<Options>,
-  options: object,
-  subject?: unknown,
-): Options {
-  checkNames(shape as Shape, options, '', isOfOtherPackage, subject)
-  return copyOptions(shape as Shape, options, '') as Options
-}
-
-/** Validates an operation of an abstract-level batch, treating unknown names as `pickOptions` does. */
-export function checkLevelOperation(input: object, key: Uint8Array): void {
-  checkNames(levelOperation, input, 'an operation', isOfOtherPackage, key)
-}
-
-/**
- * Validates a condition of a transaction, tolerating an entry that the caller spread into it. Throws
- * InvalidArgumentError.
- */
-export function checkCondition(input: object): void {
-  checkNames(condition, input, 'a condition', isEntryField)
-}
-
 /** Throws InvalidArgumentError if an argument is not of the expected kind. */
 export function checkArgument(name: string, value: unknown, kind: Kind): void {
   if (!isOfKind(value, kind)) throw wrongKindError(name, kind, value)
+}
+
+/**
+ * Throws InvalidArgumentError if a public call has received a plain object or a function after its last parameter, which
+ * JavaScript would drop. Other values pass, because a call that serves as a callback gets an index or an event.
+ */
+export function checkSurplus(call: string, parameters: number, args: ArrayLike<unknown>): void {
+  for (let index = parameters; index < args.length; index++) {
+    const value = args[index]
+    if (typeof value === 'function' || isPlainObject(value))
+      throw new InvalidArgumentError(
+        `${call}() has no parameter for the ${typeof value === 'function' ? 'function' : 'options'} in argument ${index + 1}: move that argument to the call that takes it, or remove it. To use ${call}() as a callback, wrap it in an arrow function`,
+      )
+  }
+}
+
+/** Returns the result of a caller's work. Throws InvalidArgumentError if it is a generator, whose body has not run. */
+export function checkFinished<Result>(result: Result, subject: string): Result {
+  if (!types.isGeneratorObject(result)) return result
+  throw new InvalidArgumentError(
+    `${subject} returned a generator, whose body would run only afterwards: iterate over it within the function`,
+  )
+}
+
+/** The prototype of a plain object from another realm has no prototype itself. */
+function isPlainObject(value: unknown): boolean {
+  return isObject(value) && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) === null
 }
 
 function wrongKindError(name: string, { expected }: Kind, value: unknown): InvalidArgumentError {
   return new InvalidArgumentError(`Expected \`${name}\` to be ${expected}, got ${describe(value)}`)
 }
 
+function undefinedError(name: string, { ifUndefined }: Kind, where: string): InvalidArgumentError {
+  return new InvalidArgumentError(`\`${name}\`${where === '' ? '' : ` in ${where}`} is undefined: ${ifUndefined}`)
+}
+
 /**
  * Returns whether the object has only names of the shape. `where` names the object in error messages. It is empty for
  * the top-level options of a call.
  */
-function checkNames(shape: Shape, options: object, where: string, isData: IsData, subject?: unknown): boolean {
+function checkNames(shape: Shape, options: object, where: string, isForeign?: IsForeign): boolean {
   if (!isObject(options)) throw noObjectError(options, where)
   let hasOnlyOwn = true
   for (const name in options) {
     const value = (options as Record<string, unknown>)[name]
-    if (value === undefined) continue
     const kind = shape[name]
     if (kind === undefined) {
       hasOnlyOwn = false
-      if (!isData(name, options, shape) && !isInheritedFromClass(options, name))
-        checkForeign(shape, { name, value, options: options as ForeignOption['options'], subject }, where)
+      if (!isInheritedFromClass(options, name) && !isForeign?.(name, value, shape))
+        throw unknownOptionError(shape, name, where)
+    } else if (value === undefined) {
+      if (kind.ifUndefined !== undefined) throw undefinedError(name, kind, where)
     } else if (!isOfKind(value, kind)) throw wrongKindError(name, kind, value)
   }
   return hasOnlyOwn
@@ -189,36 +153,16 @@ function isInheritedFromClass(options: object, name: string): boolean {
   return owner !== null && owner !== options && Object.hasOwn(owner, 'constructor')
 }
 
-/** Throws unless the call may ignore an option that it does not have. */
-function checkForeign(shape: Shape, option: ForeignOption, where: string): void {
-  if ('fence' in shape && isUnfencedLockScope(option))
-    throw new InvalidArgumentError("A lock's scope does not fence a write: pass its `guard` as `fence`")
-  if (isTokenOfScope(option)) return
-  const rules = rulesOf(shape)
-  if (rules === undefined || !shareableNames.has(option.name)) throw unknownOptionError(shape, option.name, where)
-  const refusal = rules.refuses[option.name]
-  if (refusal !== undefined && !refusal.unless?.(option)) throw refusedOptionError(rules, option.name, refusal.advice)
-}
-
-function refusedOptionError({ calls }: CallRules, name: string, advice = placeOf(name)): InvalidArgumentError {
-  return new InvalidArgumentError(`\`${name}\` is not an option of ${listed(calls)}: ${advice ?? 'remove it'}`)
-}
-
 function unknownOptionError(shape: Shape, name: string, where: string): InvalidArgumentError {
-  const likely = likelyName(name, Object.keys(shape)) ?? nestedPathOf(shape, name)
-  const hint = likely === undefined ? placeOf(name) : `did you mean \`${likely}\`?`
+  const names = Object.keys(shape)
+  const likely = likelyName(name, names) ?? nestedPathOf(shape, name)
+  const known =
+    names.length > maxListedOptions
+      ? 'see docs/reference/options.md'
+      : `${where === '' ? 'this call' : 'it'} takes only ${names.map((each) => `\`${each}\``).join(', ')}`
   return new InvalidArgumentError(
-    `Unknown option \`${name}\`${where === '' ? '' : ` in ${where}`}${hint === undefined ? '' : `: ${hint}`}`,
+    `Unknown option \`${name}\`${where === '' ? '' : ` in ${where}`}: ${likely === undefined ? known : `did you mean \`${likely}\`?`}`,
   )
-}
-
-function placeOf(name: string): string | undefined {
-  const calls = callsWith(name).slice(0, 4)
-  return calls.length === 0 ? undefined : `it belongs to ${listed(calls)}`
-}
-
-function listed(calls: readonly string[]): string {
-  return calls.length === 1 ? calls[0]! : `${calls.slice(0, -1).join(', ')} or ${calls.at(-1)}`
 }
 
 /** The path of a nested option that the caller passed one level too high. */
@@ -235,18 +179,33 @@ export function withDefaults<Options extends object>(
   defaults: Options,
   options: PartialOptions<NoInfer<Options>> = {},
 ): Options {
-  return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) }
+  return { ...defaults, ...withoutUndefined(options) }
+}
+
+/** Returns a copy without the options that are undefined, for code that passes its own optional values on. */
+export function withoutUndefined<Options extends object>(
+  options: Options,
+): { [Name in keyof Options]?: Exclude<Options[Name], undefined> } {
+  const copy: Record<string, unknown> = {}
+  for (const name of Object.keys(options)) {
+    const value = (options as Record<string, unknown>)[name]
+    if (value !== undefined) copy[name] = value
+  }
+  return copy as never
 }
 
 /** Copies the options that a shape defines, reading each of them once. */
 function copyOptions(shape: Shape, options: object, where: string): object {
-  if (Object.getPrototypeOf(options) !== Object.prototype && isOtherValue(options))
-    throw noObjectError(options, where && `\`${where.slice(0, -1)}\``)
+  const label = where && `\`${where.slice(0, -1)}\``
+  if (Object.getPrototypeOf(options) !== Object.prototype && isOtherValue(options)) throw noObjectError(options, label)
   const copy: Record<string, unknown> = {}
+  // Check again, because getters of a class are not enumerable and `checkNames` has not seen them.
   for (const [name, kind] of Object.entries(shape)) {
     const value = (options as Record<string, unknown>)[name]
-    if (value === undefined && kind.isRequired !== true) continue
-    // Check again, because getters of a class are not enumerable and `checkNames` has not seen them.
+    if (value === undefined && kind.isRequired !== true) {
+      if (kind.ifUndefined !== undefined && name in options) throw undefinedError(name, kind, label)
+      continue
+    }
     if (!isOfKind(value, kind)) throw wrongKindError(where + name, kind, value)
     copy[name] = kind.nestedShape !== undefined && isObject(value) ? copyNested(kind.nestedShape, value, name) : value
   }
@@ -254,12 +213,9 @@ function copyOptions(shape: Shape, options: object, where: string): object {
 }
 
 function copyNested(shape: Shape, options: object, name: string): object {
-  checkNames(shape, options, `\`${name}\``, nothingIsData)
+  checkNames(shape, options, `\`${name}\``)
   return copyOptions(shape, options, `${name}.`)
 }
-
-/** `partTable` holds the shapes to pass to `checkPart`. */
-export { optionTable, parts as partTable }
 
 /** Throws InvalidArgumentError unless the timeout is a non-negative number. */
 export function checkTimeout(name: string, timeoutMs: number): void {

@@ -1,4 +1,5 @@
 /** Formats values as JSON without losing anything that `JSON.stringify` would drop or replace by null. */
+import { asBuffer } from '../bytes.js'
 import { checkValue, jsonFormOf } from './value-check.js'
 
 /**
@@ -10,6 +11,12 @@ import { checkValue, jsonFormOf } from './value-check.js'
 export function jsonText(value: unknown, key?: string | Uint8Array): string {
   checkValue(value, 'json', key)
   return format(value) ?? 'null'
+}
+
+/** A codec that checks nothing, for records whose content is checked elsewhere or follows another package's rules. */
+export const plainJson = {
+  encode: (value: unknown): string => JSON.stringify(value),
+  decode: <Value>(bytes: Uint8Array): Value => JSON.parse(asBuffer(bytes).toString()),
 }
 
 function format(original: unknown): string | undefined {

@@ -6,18 +6,12 @@
  * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
  * 2. The results share no memory with the caller.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
-import {
-  checkArgument,
-  checkCondition,
-  checkOperation,
-  checkPart,
-  noOptions,
-  partTable,
-} from '../../base/options/options.js'
+import { checkArgument, checkPart, noOptions } from '../../base/options/options.js'
 import type { CommandFence } from '../codec/command.js'
 import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
 import { isInteger } from '../codec/integer.js'
@@ -34,6 +28,7 @@ import type {
   ValueLike,
 } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
+import { kvShapes } from '../option-shapes.js'
 import { shardOf } from '../sharding.js'
 import { copyBytes } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'
@@ -115,7 +110,7 @@ export function leasesOf(
 }
 
 /** Validates the amount that `increment` adds. */
-export function incrementBy(by: number | bigint): bigint {
+export function incrementBy(by: number | bigint = 1): bigint {
   const isValid = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
   if (!isValid)
     throw new InvalidArgumentError(
@@ -143,7 +138,7 @@ export function fenceOf(
 
 export function crossShard(what: string): InvalidArgumentError {
   return new InvalidArgumentError(
-    `${what}; use \`kv.transaction()\`, which takes any keys, or give the keys a common tag in braces, like {order 7}/lines`,
+    `${what}; use \`kv.transaction()\`, which takes any keys and any fence, or give the keys a common tag in braces, like {order 7}/lines`,
     'CROSS_SHARD',
   )
 }
@@ -161,7 +156,7 @@ export function transactionOf(
   limits: WriteLimits,
   defaults: LifetimeOptions = noOptions,
 ): ShardTransaction {
-  checkPart(partTable.request, request, 'a transaction')
+  checkPart(kvShapes.request, request, 'a transaction')
   const { if: compares = [], then = [], else: otherwise = [] } = request
   const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
   checkSize(all.length, limits)
@@ -212,7 +207,7 @@ function checkSize(count: number, { maxBatchOperations }: WriteLimits): void {
 }
 
 function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
-  checkCondition(compare)
+  checkPart(kvShapes.condition, compare, 'a condition')
   const { version, revision, value, absent: isAbsent } = compare
   const key = keyBytes(compare.key, limits)
   checkCount('version', version)
@@ -226,7 +221,7 @@ function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
 }
 
 function stepOf(operation: TxnOperation, limits: WriteLimits, defaults: LifetimeOptions): Step {
-  checkOperation(operation)
+  checkPart<object>(kvShapes.operation, operation, 'an operation')
   const {
     get,
     put,

@@ -4,12 +4,14 @@
  * Invariant: each call is exactly as atomic as the transaction that it ends with. Whatever it read earlier becomes a
  * condition of that transaction.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { callback } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import { callback, list } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
+import type { ManyUpdater } from '../extended-kv.js'
 import type {
   BatchOperation,
   Compare,
@@ -20,13 +22,16 @@ import type {
   LifetimeOptions,
   TxnOperationResult,
   TxnRequest,
+  UpdateOptions,
   Updater,
   ValueSource,
   WaitOptions,
   WriteResult,
 } from '../kv.js'
-import { copy } from './copies.js'
+import { kvShapes } from '../option-shapes.js'
+import { copy, copyBytes } from './copies.js'
 import { type Turn, type Turns, writesOf } from './turns.js'
+import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
 
 const maxTurnMs = 1000
 /** An update that has lost this often to other processes joins a commit queue, which reserves the key. */
@@ -34,7 +39,7 @@ const maxLosses = 3
 
 /** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
-  readonly kv: Pick<KV, 'get' | 'txn'>
+  readonly kv: Pick<KV, 'get' | 'txn' | 'ttlMs'>
   readonly runtime: Pick<Runtime, 'nowMs'>
   /** The implementation's default timeout for the whole call. If it is absent, each step has its own timeout. */
   readonly requestTimeoutMs?: number
@@ -47,18 +52,22 @@ export interface ConvenienceOptions {
   /** The queue of contending updates. Without it, they retry at once. */
   readonly turns?: Turns | undefined
   readonly sharing?: UpdateSharing | undefined
+  /** Runs an update as a transaction. Without it, `keepExpiry` is refused. */
+  readonly inTransaction?: (keys: readonly KeyLike[], change: Change, options: UpdateOptions) => Promise<Entries>
 }
+
+export type Entries = (KeyValue | undefined)[]
+/** For each key, a copy of the value to write, null to delete the key, or undefined to leave it unchanged. */
+export type NewValues = readonly (Uint8Array | null | undefined)[]
+/** A caller's updater, with its results checked and converted. */
+export type Change = (current: Entries) => NewValues | PromiseLike<NewValues>
 
 /** Lets the contending updates of a key share commits, with each other and with transactions. */
 export interface UpdateSharing {
   /** Whether an update should share. `isHeldUp` means that it has waited for another update, or keeps losing. */
   shouldShare(key: KeyLike, isHeldUp: boolean): boolean
   /** Resolves to null if the update had no effect, and must go on alone. */
-  update(
-    key: KeyLike,
-    change: Updater,
-    options: FenceOptions & LifetimeOptions,
-  ): Promise<{ readonly done: KeyValue | undefined } | null>
+  update(key: KeyLike, change: Change, options: UpdateOptions): Promise<{ readonly done: Entries } | null>
 }
 
 /**
@@ -131,9 +140,12 @@ export function resultOf<Result>(
   result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
 ): Result | PromiseLike<Result> {
-  const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
-  if (awaitWithin === undefined || !isPending) return result
-  return awaitWithin(result as PromiseLike<Result>, next, 'the callback returned a value')
+  if (awaitWithin === undefined || !isPending(result)) return result
+  return awaitWithin(result, next, 'the callback returned a value')
+}
+
+function isPending<Result>(result: Result | PromiseLike<Result>): result is PromiseLike<Result> {
+  return typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
 }
 
 /** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
@@ -178,31 +190,47 @@ export async function repeatInTurns<State, Result>(
   }
 }
 
+/** Splits checked options into the expiry of the call's puts, and the options of its writes. */
+export function splitExpiry({
+  ttlMs,
+  lease,
+  signal,
+  timeoutMs,
+  fence,
+}: UpdateOptions): [LifetimeOptions, FenceOptions] {
+  return [
+    lease === undefined ? { ttlMs } : { ttlMs, lease },
+    fence === undefined ? { signal, timeoutMs } : withCopiedFence({ signal, timeoutMs, fence }),
+  ]
+}
+
+/** Returns the options of a write that a read takes too. */
+export function waitOf({ signal, timeoutMs }: WaitOptions): WaitOptions {
+  return { signal, timeoutMs }
+}
+
 /** Implements `KV.getOrPut`. */
 export async function getOrPut(
   context: ConvenienceOptions,
   key: KeyLike,
   value: ValueSource,
-  callOptions: FenceOptions & LifetimeOptions,
+  callOptions: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<KeyValue & { readonly created: boolean }> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.getOrPut, callOptions, key)
+  const [expiry, options] = splitExpiry(checkOptions(kvShapes.change, callOptions))
   const { kv } = context
-  const next = stepOptions(context, withCopiedFence(options))
+  const next = stepOptions(context, options)
   // Copy the arguments, because the caller may reuse its buffers while this call waits.
   const keyCopy = copy(key)
   const source = typeof value === 'function' ? value : copy(value)
-  context.check?.(
-    { then: [{ put: keyCopy, value: typeof source === 'function' ? '' : source, ttlMs, lease }] },
-    options,
-  )
-  const found = await kv.get(keyCopy, next())
+  context.check?.({ then: [{ put: keyCopy, value: typeof source === 'function' ? '' : source, ...expiry }] }, options)
+  const found = await kv.get(keyCopy, waitOf(next()))
   if (found !== undefined) return { ...found, created: false }
-  const content = toBytes(typeof source === 'function' ? copy(await resultOf(context, source(), next)) : source)
+  const content = copyBytes(typeof source === 'function' ? await resultOf(context, source(), next) : source, 'a value')
   for (;;) {
     const outcome = await tryWrite(
       kv,
       { key: keyCopy, absent: true },
-      { put: keyCopy, value: content, ttlMs, lease },
+      { put: keyCopy, value: content, ...expiry },
       next,
     )
     if ('done' in outcome) return { ...entryOf(keyCopy, content, outcome.done as WriteResult), created: true }
@@ -215,27 +243,105 @@ export async function getOrPut(
 export async function update(
   context: ConvenienceOptions,
   key: KeyLike,
-  change: Updater,
-  callOptions: FenceOptions & LifetimeOptions,
+  updater: Updater,
+  callOptions: UpdateOptions | undefined,
 ): Promise<KeyValue | undefined> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions, key)
-  checkArgument('change', change, callback)
+  const checked = checkOptions(kvShapes.update, callOptions)
+  checkArgument('change', updater, callback)
+  const [expiry, options] = splitExpiry(checked)
   const { kv } = context
-  const next = stepOptions(context, withCopiedFence(options))
+  const next = stepOptions(context, options)
   const keyCopy = copy(key)
-  context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
-  const read = () => kv.get(keyCopy, next())
-  const share = () => context.sharing!.update(keyCopy, change, { ...next(), ttlMs, lease })
-  const attempt = async (current?: KeyValue): Promise<WriteOutcome<KeyValue | undefined, KeyValue | undefined>> => {
-    const newValue = await resultOf(context, change(current), next)
-    if (newValue === undefined || (newValue === null && current === undefined)) return { done: current }
-    const content = newValue === null ? null : toBytes(copy(newValue))
-    const operation = content === null ? { delete: keyCopy } : { put: keyCopy, value: content, ttlMs, lease }
-    const outcome = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
-    if (!('done' in outcome)) return outcome
-    return { done: content === null ? undefined : entryOf(keyCopy, content, outcome.done as WriteResult) }
+  const keys = [keyCopy]
+  context.check?.({ then: [{ put: keyCopy, value: '', ...expiry }] }, options)
+  const change = changeOfOne(updater)
+  if (checked.keepExpiry) return (await updateKeepingExpiry(context, keys, change, { ...next(), ...expiry }))[0]
+  const read = async () => [await kv.get(keyCopy, waitOf(next()))]
+  const share = () => context.sharing!.update(keyCopy, change, { ...next(), ...expiry })
+  const attempt = async (current: Entries): Promise<WriteOutcome<Entries, Entries>> => {
+    const condition = { key: keyCopy, revision: current[0]?.revision ?? 0 }
+    const values = await resultOf(context, change(current), next)
+    const [value] = values
+    if (value === undefined) return { done: current }
+    if (!namesExpiry(expiry)) await checkAllPermanent(kv, keys, current, values, next)
+    const operation = value === null ? { delete: keyCopy } : { put: keyCopy, value, ...expiry }
+    const outcome = await tryWrite(kv, condition, operation, next)
+    if (!('done' in outcome)) return { current: [outcome.current] }
+    return { done: entriesAfter(keys, current, values, () => outcome.done as WriteResult) }
   }
-  return repeatInTurns(context, [keyCopy], next, read, attempt, share)
+  return (await repeatInTurns(context, keys, next, read, attempt, share))[0]
+}
+
+/** Applies a function to a result. It stays synchronous if it can, because a promise needs a timer for the deadline. */
+function after<Input, Output>(
+  result: Input | PromiseLike<Input>,
+  map: (input: Input) => Output,
+): Output | PromiseLike<Output> {
+  return isPending(result) ? result.then(map) : map(result)
+}
+
+export function changeOfMany(updater: ManyUpdater): Change {
+  return (current) => {
+    const checks = current.map(rememberValue)
+    // The updater gets a copy of the list, which it may sort or empty.
+    return after(updater([...current]), (values) => {
+      checkArgument('the result of change', values, list)
+      if (values.length !== current.length)
+        throw new InvalidArgumentError(`Expected \`change\` to return ${current.length} values, got ${values.length}`)
+      return Array.from(values, (value, at) => {
+        if (value === undefined) checks[at]!()
+        return value == null ? value : copyBytes(value, 'a value')
+      })
+    })
+  }
+}
+
+export function changeOfOne(updater: Updater): Change {
+  return changeOfMany(
+    ([current]) =>
+      after(updater(current), (value) => [
+        value === null && current === undefined ? undefined : value,
+      ]) as ReturnType<ManyUpdater>,
+  )
+}
+
+export function updateKeepingExpiry(
+  { inTransaction }: ConvenienceOptions,
+  keys: readonly KeyLike[],
+  change: Change,
+  options: UpdateOptions,
+): Promise<Entries> {
+  if (inTransaction === undefined)
+    throw new InvalidArgumentError('`keepExpiry` needs a store with transactions: pass `ttlMs` or `lease` instead')
+  return inTransaction(keys, change, { ...options, keepExpiry: true })
+}
+
+/**
+ * Throws InvalidArgumentError if a write would make an expiring key permanent. The expiries are read after the entries
+ * and before the compare-and-set, so they belong to those entries if it succeeds.
+ */
+export async function checkAllPermanent(
+  kv: ConvenienceOptions['kv'],
+  keys: readonly KeyLike[],
+  current: Entries,
+  values: NewValues,
+  next: () => WaitOptions,
+): Promise<void> {
+  const replaced = keys.filter((_, at) => current[at] !== undefined && values[at] != null)
+  await Promise.all(replaced.map(async (key) => checkPermanent(key, await kv.ttlMs(key, waitOf(next())))))
+}
+
+/** Returns the entries that the keys have after an update. `resultOfPut` returns the result of the put at a position. */
+export function entriesAfter(
+  keys: readonly KeyLike[],
+  current: Entries,
+  values: NewValues,
+  resultOfPut: (at: number) => WriteResult,
+): Entries {
+  return values.map((value, at) => {
+    if (value === undefined) return current[at]
+    return value === null ? undefined : entryOf(keys[at]!, value, resultOfPut(at))
+  })
 }
 
 /** Writes a key if the condition holds. Otherwise it returns the key's current entry. */
@@ -252,7 +358,7 @@ async function tryWrite(
   } catch (error) {
     if (!(error instanceof InvalidArgumentError && error.code === 'RESULT_TOO_LARGE')) throw error
     // The condition did not hold, and the current value is larger than a transaction may return.
-    return { current: await kv.get(key, next()) }
+    return { current: await kv.get(key, waitOf(next())) }
   }
 }
 

@@ -22,11 +22,13 @@ import {
 } from '../../base/errors.js'
 import { HeldTime, onWake, selfCheckingSignal } from '../../base/held-time.js'
 import { describe } from '../../base/options/messages.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { waitShape } from '../../base/options/option-kinds.js'
+import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { LeaseAction, leaseIdBytes, maxTtlMs } from '../codec/expiry.js'
 import type { Lease, LeaseOptions, WaitOptions } from '../kv.js'
+import { kvShapes } from '../option-shapes.js'
 
 const minTtlMs = 100
 const heldFraction = 0.9
@@ -77,7 +79,7 @@ export class LeaseHandle implements Lease {
   #lostError: LeaseLostError | null = null
 
   constructor(leaseOptions: LeaseOptions, options: LeaseHandleOptions) {
-    const { ttlMs, marginMs = 0 } = checkOptions(optionTable.lease, leaseOptions)
+    const { ttlMs, marginMs = 0 } = checkOptions(kvShapes.lease, leaseOptions)
     if (!(ttlMs >= minTtlMs && ttlMs <= maxTtlMs))
       throw new InvalidArgumentError(
         `Expected \`ttlMs\` of a lease to be a number from ${minTtlMs} to ${maxTtlMs}, got ${describe(ttlMs)}`,
@@ -205,8 +207,8 @@ export class LeaseHandle implements Lease {
     this.#cancelWakeListener = null
   }
 
-  async revoke(waitOptions: WaitOptions = noOptions): Promise<void> {
-    const options = checkOptions(optionTable.wait, waitOptions)
+  async revoke(waitOptions?: WaitOptions): Promise<void> {
+    const options = checkOptions(waitShape, waitOptions)
     this.#isRevoked = true
     this.#stopTimers()
     // Shards that have confirmed an earlier revocation are no longer listed.

@@ -46,7 +46,7 @@ export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnl
   const { consistency, onPosition, signal, timeoutMs, reverse, limit, pageEntries } = options
   const { prefix, gt, gte, lt, lte } = options
   return {
-    prefix: copy(prefix),
+    prefix: prefix === undefined ? noKey : copy(prefix),
     gt: copy(gt),
     gte: copy(gte),
     lt: copy(lt),

@@ -4,49 +4,63 @@
  * Invariant: each call is exactly as atomic as the transactions that it consists of; see its description in
  * extended-kv.ts.
  */
-import { toBytes, toLatin1 } from '../../base/bytes.js'
+
+import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { callback, list } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import { callback } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions } from '../../base/options/options.js'
 import type { ManyUpdater } from '../extended-kv.js'
-import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
+import type {
+  FenceOptions,
+  KeyLike,
+  KeyValue,
+  LifetimeOptions,
+  TxnOperation,
+  UpdateOptions,
+  WriteResult,
+} from '../kv.js'
+import { kvShapes } from '../option-shapes.js'
 import { copy, copyBytes } from './copies.js'
 import { listOf } from './kv-arguments.js'
 import {
   type ConvenienceOptions,
-  entryOf,
+  changeOfMany,
+  checkAllPermanent,
+  type Entries,
+  entriesAfter,
   repeatInTurns,
   resultOf,
+  splitExpiry,
   stepOptions,
   update,
-  withCopiedFence,
+  updateKeepingExpiry,
 } from './kv-conveniences.js'
-
-type Entries = (KeyValue | undefined)[]
+import { checkTouchOptions, namesExpiry } from './update-rules.js'
 
 /** Implements `Store.touch`. */
 export async function touch(
   context: ConvenienceOptions,
   key: KeyLike,
-  options: FenceOptions & LifetimeOptions,
+  options: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<boolean> {
   // It shares no commit, because it would then wait for the functions of other calls.
   const alone = { ...context, turns: context.turns?.forTouch, sharing: undefined }
-  return (await update(alone, key, (current) => current?.value, options)) !== undefined
+  return (await update(alone, key, (current) => current?.value, checkTouchOptions(options))) !== undefined
 }
 
 /** Implements `Store.updateMany`. */
 export async function updateMany(
   context: ConvenienceOptions,
   keys: readonly KeyLike[],
-  change: ManyUpdater,
-  callOptions: FenceOptions & LifetimeOptions,
-): Promise<(KeyValue | undefined)[]> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions, keys)
-  checkArgument('change', change, callback)
+  updater: ManyUpdater,
+  callOptions: UpdateOptions | undefined,
+): Promise<Entries> {
+  const checked = checkOptions(kvShapes.update, callOptions)
+  checkArgument('change', updater, callback)
+  const [expiry, options] = splitExpiry(checked)
   const { kv } = context
-  const next = stepOptions(context, withCopiedFence(options))
+  const next = stepOptions(context, options)
   const keyCopies = listOf(keys, 'keys').map(copy)
   checkDistinct(keyCopies)
   const gets = keyCopies.map((key) => ({ get: key }))
@@ -58,32 +72,27 @@ export async function updateMany(
   context.check?.(
     request(
       [],
-      keyCopies.map((key) => ({ put: key, value: '', ttlMs, lease })),
+      keyCopies.map((key) => ({ put: key, value: '', ...expiry })),
     ),
     options,
   )
+  const change = changeOfMany(updater)
+  if (checked.keepExpiry) return updateKeepingExpiry(context, keyCopies, change, { ...next(), ...expiry })
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   const read = async () => (await kv.txn({ then: gets }, next())).results as Entries
   return repeatInTurns<Entries, Entries>(context, keyCopies, next, read, async (current) => {
-    const changes = await resultOf(context, change(current), next)
-    checkArgument('the result of change', changes, list)
-    if (changes.length !== keyCopies.length)
-      throw new InvalidArgumentError(`Expected \`change\` to return ${keyCopies.length} values, got ${changes.length}`)
-    const values = changes.map((value) => (value == null ? value : toBytes(copy(value))))
+    const values = await resultOf(context, change(current), next)
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return { done: current }
+    if (!namesExpiry(expiry)) await checkAllPermanent(kv, keyCopies, current, values, next)
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
-      return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ttlMs, lease }
+      return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ...expiry }
     })
     const { succeeded, results } = await kv.txn(request(current, operations), next())
     if (!succeeded) return { current: results as Entries }
-    const updated = [...current]
-    for (const [position, at] of written.entries()) {
-      const value = values[at]
-      updated[at] = value == null ? undefined : entryOf(keyCopies[at]!, value, results[position] as WriteResult)
-    }
-    return { done: updated }
+    const resultsByKey = new Map(written.map((at, position) => [at, results[position] as WriteResult]))
+    return { done: entriesAfter(keyCopies, current, values, (at) => resultsByKey.get(at)!) }
   })
 }
 

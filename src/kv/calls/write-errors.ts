@@ -3,14 +3,16 @@
  * transaction works it out from its reads, but the caller sees the same errors. Each function takes the current
  * version and revision of the key, which are 0 if it is absent.
  */
+
 import { ConditionFailedError } from '../../base/errors.js'
+import type { PartialOptions } from '../../base/options/option-kinds.js'
 import { printableKey } from '../../base/printable.js'
 import type { CommandFence } from '../codec/command.js'
 import type { WriteOptions, WriteResult } from '../kv.js'
 
 export function conditionError(
   key: Uint8Array,
-  { ifVersion, ifRevision }: Pick<WriteOptions, 'ifVersion' | 'ifRevision'>,
+  { ifVersion, ifRevision }: PartialOptions<Pick<WriteOptions, 'ifVersion' | 'ifRevision'>>,
   { version, revision }: WriteResult,
 ): ConditionFailedError {
   const expected = (ifVersion ?? version) === version ? `revision ${ifRevision}` : `version ${ifVersion}`

@@ -3,10 +3,11 @@
  *
  * Invariant: a read that reaches beyond the snapshot's ranges is refused, because its result would be incomplete.
  */
+
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkOptions, checkTimeout, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions, checkTimeout, noOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { keyBytes, listOf } from '../calls/kv-arguments.js'
@@ -16,6 +17,7 @@ import type { KeyExpiry } from '../codec/pin-protocol.js'
 import { contains, encloses, isEmptyRange, type TextRange, textRangeOf } from '../footprint.js'
 import type { KeyLike, KeyValue, ReadOptions, ScanOptions } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
+import { kvShapes } from '../option-shapes.js'
 import type { Snapshot, SnapshotOptions, SnapshotReadable } from '../snapshot.js'
 import {
   badSnapshotId,
@@ -38,9 +40,9 @@ export interface SnapshotContext {
 }
 
 /** Implements `Store.snapshot`. */
-export async function openSnapshot(context: SnapshotContext, rawOptions: SnapshotOptions): Promise<OpenSnapshot> {
+export async function openSnapshot(context: SnapshotContext, rawOptions?: SnapshotOptions): Promise<OpenSnapshot> {
   const { snapshots, limits } = context
-  const { id, withCursor = false, signal, timeoutMs, ...bounds } = checkOptions(optionTable.snapshot, rawOptions)
+  const { id, withCursor = false, signal, timeoutMs, ...bounds } = checkOptions(kvShapes.snapshot, rawOptions)
   checkTimeout('timeoutMs', timeoutMs ?? 0)
   const given = textRangeOf(rangeOf(bounds))
   const range = isEmptyRange(given) ? { gte: given.gte, lt: given.gte } : given
@@ -102,16 +104,16 @@ export class OpenSnapshot implements Snapshot {
     return (await this.getMany([key], options))[0]
   }
 
-  async getMany(keys: readonly KeyLike[], options: ReadOptions = noOptions): Promise<(KeyValue | undefined)[]> {
-    return this.#source.getMany(this.#checkKeys(keys), checkOptions(optionTable.read, options, keys))
+  async getMany(keys: readonly KeyLike[], options?: ReadOptions): Promise<(KeyValue | undefined)[]> {
+    return this.#source.getMany(this.#checkKeys(keys), checkOptions(kvShapes.read, options))
   }
 
   async ttlMs(key: KeyLike, options?: ReadOptions): Promise<number | undefined> {
     return (await this.expiries([key], options))[0]?.ttlMs
   }
 
-  async expiries(keys: readonly KeyLike[], options: ReadOptions = noOptions): Promise<(KeyExpiry | undefined)[]> {
-    return this.#source.expiries(this.#checkKeys(keys), checkOptions(optionTable.read, options, keys))
+  async expiries(keys: readonly KeyLike[], options?: ReadOptions): Promise<(KeyExpiry | undefined)[]> {
+    return this.#source.expiries(this.#checkKeys(keys), checkOptions(kvShapes.read, options))
   }
 
   scan(options?: ScanOptions): AsyncIterable<KeyValue> {
@@ -126,7 +128,7 @@ export class OpenSnapshot implements Snapshot {
     return valuesOf(this.#entries(options))
   }
 
-  async count(options: ScanOptions = noOptions): Promise<number> {
+  async count(options?: ScanOptions): Promise<number> {
     return this.#source.count(this.#checkRange(options))
   }
 
@@ -152,9 +154,9 @@ export class OpenSnapshot implements Snapshot {
     return checked
   }
 
-  #checkRange(rawOptions: ScanOptions, keysOnly?: true): ScanOptions {
+  #checkRange(rawOptions?: ScanOptions, keysOnly?: true): ScanOptions {
     this.#checkOpen()
-    const options = copyScanOptions(checkOptions(optionTable.scan, rawOptions), keysOnly)
+    const options = copyScanOptions(checkOptions(kvShapes.scan, rawOptions), keysOnly)
     const own = this.#source.description.range
     const wanted = textRangeOf(rangeOf(options))
     const range = { gte: wanted.gte || own.gte, lt: wanted.lt ?? own.lt }

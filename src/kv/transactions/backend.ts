@@ -1,8 +1,8 @@
 /** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. */
 import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
-import type { Footprint, KeyRead, KeyWrite, TextRange } from '../footprint.js'
-import type { KeyValue, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
+import { type Footprint, type KeyRead, type KeyWrite, keepExpiry, type TextRange } from '../footprint.js'
+import type { KeyValue, KV, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
 import type { SnapshotContext } from '../snapshots/open-snapshot.js'
 import type { TransactionFunction } from '../transaction.js'
 
@@ -13,10 +13,12 @@ export type Remaining = () => WaitOptions
 export interface KeyState extends ReadPosition {
   readonly entry: KeyValue | undefined
   readonly isPredicted?: boolean | undefined
+  /** Whether the entry is known to have no expiry. */
+  readonly isPermanent?: boolean | undefined
 }
 
 /** A key that was read, and the log position that the result reflects. */
-export interface ObservedKey extends KeyRead, Omit<KeyState, 'entry'> {}
+export interface ObservedKey extends KeyRead, Omit<KeyState, 'entry' | 'isPermanent'> {}
 
 /** The log position that a page of a scan reflects, and the shards that it covers. */
 export interface PagePosition extends ReadPosition {
@@ -31,6 +33,8 @@ export interface ObservedRange extends TextRange {
 export interface BufferedWrite extends KeyWrite {
   /** The lease whose id is the write's expiry. */
   readonly lease: LeaseHandle | undefined
+  /** The time that the key has left, if the write keeps its expiry and that time has been read. */
+  readonly leftMs?: number | undefined
 }
 
 /** Everything that one attempt has read and written. Its writes are in the order of their keys' first writes. */
@@ -39,6 +43,9 @@ export interface AttemptFootprint extends Footprint {
   readonly writes: readonly BufferedWrite[]
   readonly ranges: readonly ObservedRange[]
 }
+
+/** Whether it is known when the written value expires. Otherwise it keeps an expiry that has not been read. */
+export const knowsExpiry = ({ expiry, leftMs }: BufferedWrite): boolean => expiry !== keepExpiry || leftMs !== undefined
 
 export const hasPredictions = ({ reads }: AttemptFootprint): boolean => reads.some(({ isPredicted }) => isPredicted)
 
@@ -105,6 +112,7 @@ export interface OrderingBackend extends Pick<TransactionBackend, 'runtime' | 'r
 }
 
 export interface TransactionBackend extends SnapshotContext {
+  readonly owner: Pick<KV, 'ttlMs'>
   readonly requestTimeoutMs: number
   readonly awaitWithin?: AwaitWithin
   /** Called for each attempt that has a conflict. */

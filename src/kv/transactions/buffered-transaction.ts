@@ -6,29 +6,30 @@
  * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
  * 2. A key is fetched at most once, so repeated reads of it agree.
  * 3. The footprint stays within the limits, so no node can refuse it as too large.
- * 4. A run commits nothing if it writes after a response that its function did not wait for, or to the key of that
- *    response, because such writes may be incomplete or wrong.
+ * 4. A run commits nothing if its function returns while a read is pending, because the code after that read may be a
+ *    check, or may have more to write.
  * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
 import { copyOf, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
-import { warnOnce } from '../../base/warn-once.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
+import { checkPermanent, namesExpiry } from '../calls/update-rules.js'
 import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
 import type { CommandFence } from '../codec/command.js'
 import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
 import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
-import type { KeyLike, KeyValue, LifetimeOptions, ScanOptions, ValueLike } from '../kv.js'
+import type { KeyLike, KeyValue, LifetimeOptions, ScanOptions, UpdateOptions, ValueLike } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
+import { kvShapes } from '../option-shapes.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
   AttemptFootprint,
@@ -71,6 +72,8 @@ export class BufferedTransaction implements Transaction {
   readonly #pending = new PendingCalls()
   /** The work that starts when the function has returned and the included work has finished. */
   readonly #deferred: (() => Promise<void>)[] = []
+  /** The keys whose reads have shown that they do not expire. */
+  #permanent: Set<string> | undefined
   #predictions: Map<string, PredictedEntry> | undefined
   #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
@@ -78,7 +81,6 @@ export class BufferedTransaction implements Transaction {
   #freeBoundBytes = 4 * 1024 * 1024
   #readCalls = 0
   #validateAtCalls = minLoopReads
-  #hasSuspectWrite = false
   #hasReturned = false
   #hasEnded = false
 
@@ -206,10 +208,8 @@ export class BufferedTransaction implements Transaction {
   }
 
   async #fetch(name: string): Promise<KeyValue | undefined> {
-    const { entry, group, index, isPredicted } = await this.#coordinator.read(fromLatin1(name))
-    this.#pending.onResponse()
-    // The function has probably computed that write from the promise of this read.
-    this.#hasSuspectWrite ||= this.#pending.hasLateResponse && this.#writes.has(name)
+    const { entry, group, index, isPredicted, isPermanent } = await this.#coordinator.read(fromLatin1(name))
+    if (isPermanent) this.#permanent = (this.#permanent ?? new Set<string>()).add(name)
     const fingerprint = isPredicted ? entry && fingerprintOf(entry) : undefined
     this.#reads.push({ name, revision: entry?.revision ?? 0, fingerprint, group, index, isPredicted })
     if (entry === undefined || !isPredicted) return entry
@@ -228,15 +228,15 @@ export class BufferedTransaction implements Transaction {
     for (const [name, actual] of predicted) this.#predictions!.get(name)!.resolve(actual)
   }
 
-  scan(options: TransactionScanOptions = noOptions): AsyncIterable<KeyValue> {
+  scan(options?: TransactionScanOptions): AsyncIterable<KeyValue> {
     return this.#scan(this.#plan(options))
   }
 
-  keys(options: TransactionScanOptions = noOptions): AsyncIterable<Uint8Array> {
+  keys(options?: TransactionScanOptions): AsyncIterable<Uint8Array> {
     return keysOf(this.#scan({ ...this.#plan(options), keysOnly: true }))
   }
 
-  count(options: TransactionScanOptions = noOptions): Promise<number> {
+  count(options?: TransactionScanOptions): Promise<number> {
     return this.#read(() => this.#count(this.#plan(options)))
   }
 
@@ -244,7 +244,6 @@ export class BufferedTransaction implements Transaction {
     if (plan.limit === Number.POSITIVE_INFINITY && this.#writesIn(plan).length === 0) {
       const scanned = this.#addRange(plan)
       const count = await this.#coordinator.count(storeOptionsOf(plan, plan.limit), (page) => scanned.pages.push(page))
-      this.#pending.onResponse()
       scanned.lt = plan.lt
       return count
     }
@@ -253,9 +252,9 @@ export class BufferedTransaction implements Transaction {
     return count
   }
 
-  #plan(rawOptions: TransactionScanOptions): ScanPlan {
+  #plan(rawOptions?: TransactionScanOptions): ScanPlan {
     this.#checkOpen()
-    const options = checkOptions(optionTable.transactionScan, rawOptions)
+    const options = checkOptions(kvShapes.transactionScan, rawOptions)
     const { reverse = false, keysOnly = false, pageEntries } = options
     const { gte, lt } = rangeOf(options)
     return { gte: toLatin1(gte), lt: lt && toLatin1(lt), reverse, keysOnly, pageEntries, limit: limitOf(options) }
@@ -295,7 +294,6 @@ export class BufferedTransaction implements Transaction {
     writes.sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
     const options = storeOptionsOf(plan, plan.limit + writes.length)
     for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
-      this.#pending.onResponse()
       const name = toLatin1(entry.key)
       let isOverwritten = false
       while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
@@ -305,7 +303,6 @@ export class BufferedTransaction implements Transaction {
       }
       if (!isOverwritten) yield [name, entry]
     }
-    this.#pending.onResponse()
     for (const write of writes.reverse())
       if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
   }
@@ -330,26 +327,46 @@ export class BufferedTransaction implements Transaction {
     return scanned
   }
 
-  put(key: KeyLike, value: ValueLike, rawOptions: LifetimeOptions = noOptions): void {
-    const options = checkOptions(optionTable.transactionPut, rawOptions, key)
+  put(key: KeyLike, value: ValueLike, rawOptions?: LifetimeOptions): void {
+    const options = checkOptions(kvShapes.transactionPut, rawOptions)
     const name = this.#nameOf(key)
     this.#write({ name, value: valueBytes(value, this.#backend.limits), ...this.#expiryOf(options) })
+  }
+
+  /**
+   * Writes the new value of an update, for a key that the attempt has read and not written. The entries of an index must
+   * expire with their value, so with `isIndexed` the write knows the time that the key has left.
+   */
+  async replace(key: KeyLike, value: Uint8Array, options: UpdateOptions, isIndexed: boolean): Promise<void> {
+    const name = this.#nameOf(key)
+    const write = { name, value: valueBytes(value, this.#backend.limits) }
+    const entry = await this.stored(name)
+    if (entry === undefined || (namesExpiry(options) && !options.keepExpiry))
+      return this.#write({ ...write, ...this.#expiryOf(options) })
+    const leftMs = options.keepExpiry && !isIndexed ? undefined : await this.#timeLeft(name, entry)
+    if (!options.keepExpiry) checkPermanent(key, leftMs)
+    // A prediction is checked only by its version and value, so even a key that seems permanent keeps what it has.
+    this.#write({ ...write, ...unchangedExpiry, leftMs })
+  }
+
+  /** The result belongs to `entry` if the attempt commits, because the key has then not changed in between. */
+  async #timeLeft(name: string, entry: KeyValue): Promise<number | undefined> {
+    if (this.#permanent?.has(name)) return Number.POSITIVE_INFINITY
+    // The store does not have a predicted entry yet. Asking for its revision makes the function run again, alone.
+    void entry.revision
+    return this.#backend.owner.ttlMs(fromLatin1(name), this.#remaining())
   }
 
   delete(key: KeyLike): void {
     this.#write({ name: this.#nameOf(key), value: null, expiry: undefined, lease: undefined })
   }
 
-  increment(
-    key: KeyLike,
-    by: number | bigint = 1,
-    options: LifetimeOptions = noOptions,
-  ): Promise<{ readonly value: bigint }> {
+  increment(key: KeyLike, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }> {
     return this.include(this.#unlessLooping(() => this.#increment(key, by, options)))
   }
 
-  async #increment(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions): Promise<{ value: bigint }> {
-    const requested = this.#expiryOf(checkOptions(optionTable.transactionPut, rawOptions, key))
+  async #increment(key: KeyLike, by?: number | bigint, rawOptions?: LifetimeOptions): Promise<{ value: bigint }> {
+    const requested = this.#expiryOf(checkOptions(kvShapes.transactionPut, rawOptions))
     const name = this.#nameOf(key)
     const amount = incrementBy(by)
     const stored = this.#writes.has(name) ? undefined : await this.stored(name)
@@ -382,7 +399,6 @@ export class BufferedTransaction implements Transaction {
     const before = this.#writes.get(write.name)
     this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
     this.#writes.set(write.name, write)
-    this.#hasSuspectWrite ||= this.#pending.hasLateResponse
     if (this.#writeObservers !== undefined) for (const observer of this.#writeObservers) observer(write.name)
   }
 
@@ -441,17 +457,10 @@ export class BufferedTransaction implements Transaction {
   /** Waits for the calls that the function has left behind, and then runs the deferred work. */
   async finish(): Promise<void> {
     const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
-    // The code that awaited those reads writes. Some of it may have thrown, or may now be waiting for something else.
-    if (hasLeftReads && this.#hasSuspectWrite)
+    if (hasLeftReads && this.#writes.size > 0)
       throw new InvalidArgumentError(
         'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
         'READ_NOT_AWAITED',
-      )
-    // A prefetch, or the loser of a `Promise.race`, looks the same as a forgotten step that has not written yet.
-    if (hasLeftReads && this.#writes.size > 0)
-      warnOnce(
-        'QUORATE_READ_NOT_AWAITED',
-        'the function of a transaction returned before its reads had ended. The transaction commits even if the code after such a read throws or has more to write: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
       )
     this.#hasReturned = true
     for (const work of this.#deferred) await work()
@@ -514,9 +523,6 @@ function bytesOf({ name, value }: BufferedWrite): number {
  * those calls has then run too.
  */
 class PendingCalls {
-  /** Whether the store has responded to a read after the function, and the calls that it need not await, had ended. */
-  hasLateResponse = false
-  #isOverdue = false
   readonly #writes: Promise<unknown>[] = []
   #begunReads = 0
   #endedReads = 0
@@ -528,10 +534,6 @@ class PendingCalls {
 
   endRead(): void {
     if (++this.#endedReads === this.#begunReads) this.#onReadsEnded?.()
-  }
-
-  onResponse(): void {
-    this.hasLateResponse = this.#isOverdue
   }
 
   /** Adds a call that will write, and that the function need not await. If it fails, `settle` rejects. */
@@ -546,7 +548,6 @@ class PendingCalls {
     let endedReads: number
     do {
       while (this.#writes.length > 0) await Promise.all(this.#writes.splice(0))
-      this.#isOverdue = true
       if (this.#endedReads < this.#begunReads)
         await new Promise<void>((resolve) => {
           this.#onReadsEnded = resolve

@@ -9,28 +9,19 @@
  */
 
 import { inBackground } from '../../base/background.js'
-import { fromLatin1, toBytes, toLatin1 } from '../../base/bytes.js'
+import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { callback } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import { work } from '../../base/options/option-kinds.js'
+import { checkArgument, checkFinished, checkOptions } from '../../base/options/options.js'
 import { printableKey } from '../../base/printable.js'
 import { tracing } from '../../base/tracing.js'
-import { copy } from '../calls/copies.js'
 import { fenceOf } from '../calls/kv-arguments.js'
-import { entryOf, resultOf } from '../calls/kv-conveniences.js'
+import { resultOf } from '../calls/kv-conveniences.js'
 import type { CommandFence } from '../codec/command.js'
-import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, Updater, ValueLike } from '../kv.js'
-import type { Transaction, TransactionFunction, TransactionOptions } from '../transaction.js'
-import {
-  type AttemptFootprint,
-  type Committed,
-  type Conflict,
-  type Coordinator,
-  notShared,
-  type Remaining,
-  type TransactionBackend,
-} from './backend.js'
+import { kvShapes } from '../option-shapes.js'
+import type { TransactionFunction, TransactionOptions } from '../transaction.js'
+import type { AttemptFootprint, Committed, Conflict, Coordinator, Remaining, TransactionBackend } from './backend.js'
 import { BufferedTransaction } from './buffered-transaction.js'
 import { SnapshotReads } from './snapshot-reads.js'
 
@@ -56,11 +47,11 @@ const maxSnapshots = 2
 export async function runTransaction<Result>(
   backend: TransactionBackend,
   run: TransactionFunction<Result>,
-  rawOptions: TransactionOptions,
+  rawOptions: TransactionOptions | undefined,
   sharedKey?: string,
 ): Promise<Result> {
-  const options = checkOptions(optionTable.runTransaction, rawOptions)
-  checkArgument('run', run, callback)
+  const options = checkOptions(kvShapes.runTransaction, rawOptions)
+  checkArgument('run', run, work)
   return await new TransactionCall(backend, run, options, sharedKey).settle()
 }
 
@@ -197,39 +188,13 @@ class TransactionCall<Result> {
   }
 }
 
-/** Runs an `update` in the shared commits of its key. Resolves to null if it had no effect, and must go on alone. */
-export async function runSharedUpdate(
-  backend: TransactionBackend,
-  key: KeyLike,
-  change: Updater,
-  { ttlMs, lease, fence, signal, timeoutMs }: FenceOptions & LifetimeOptions,
-): Promise<{ readonly done: KeyValue | undefined } | null> {
-  const run = async (tx: Transaction): Promise<() => KeyValue | undefined> => {
-    const attempt = tx as BufferedTransaction
-    const current = await attempt.get(key)
-    const version = (current?.version ?? 0) + 1
-    const value = copy((await change(current)) as ValueLike) as ValueLike | null | undefined
-    if (value === undefined || (value === null && current === undefined)) return () => current
-    if (value === null) attempt.delete(key)
-    else attempt.put(key, value, { ttlMs, lease })
-    if (fence != null) await attempt.checkFence(fenceOf(fence, 0, 1, backend.limits)!)
-    return () => (value === null ? undefined : entryOf(key, toBytes(value), { version, revision: attempt.revision }))
-  }
-  try {
-    return { done: (await runTransaction(backend, run, { signal, timeoutMs }, toLatin1(toBytes(key))))() }
-  } catch (error) {
-    if (error === notShared) return null
-    throw error
-  }
-}
-
 async function runAttempt<Result>(
   attempt: BufferedTransaction,
   run: TransactionFunction<Result>,
   fence: CommandFence | undefined,
 ): Promise<Result> {
   if (fence !== undefined) await attempt.checkFence(fence)
-  const result = await run(attempt)
+  const result = checkFinished(await run(attempt), 'The function of the transaction')
   await attempt.finish()
   return result
 }

@@ -4,10 +4,11 @@
  * Invariant: a new catalog lists every unique index that its writer declares, complete or not. The store cannot know
  * whether the application had built it before a `kv.clear`, and still relies on it.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { getOrCreate } from '../../base/get-or-create.js'
-import { keepExpiry } from '../footprint.js'
 import type { KeyValue, ScanOptions } from '../kv.js'
+import { knowsExpiry } from '../transactions/backend.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, failureFields, withRecords } from './catalog.js'
 import type { IndexDeclaration, IndexSet } from './index-set.js'
@@ -64,7 +65,7 @@ export async function findEmptyIndexes(source: ValueSource, set: IndexSet): Prom
     const name = toLatin1(key)
     const write = source.written?.(name)
     // The attempt adds all entries of a value that it replaces.
-    if (write !== undefined && write.expiry !== keepExpiry) continue
+    if (write !== undefined && knowsExpiry(write)) continue
     empty = empty.filter(
       (index) => set.knownPositionsOf(index, name, value)?.size === 0 || set.isCounter(index, name, value),
     )

@@ -9,10 +9,11 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { bytes, codec, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
+import { plainJson } from '../../base/values/json-text.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import { warnOnce } from '../../base/warn-once.js'
-import { copy, copyBytes } from '../calls/copies.js'
+import { copyBytes } from '../calls/copies.js'
 import { limitOf } from '../calls/ranges.js'
 import type { KeyLike, KeyValue, ScanOptions, ValueLike } from '../kv.js'
 import { copyEntry } from '../transactions/prediction.js'
@@ -25,12 +26,12 @@ export type StoreBounds = Pick<ScanOptions, keyof Bounds>
 
 const json: ValueCodec<unknown> = {
   encode(value) {
-    if (value instanceof Promise) throw new TypeError('it is a promise: await it first')
+    checkValue(value, 'json')
     const encoded = JSON.stringify(value) as string | undefined
     if (encoded === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`)
     return encoded
   },
-  decode: (bytes) => JSON.parse(asBuffer(bytes).toString()),
+  decode: plainJson.decode,
 }
 
 const plainText: ValueCodec<string> = {
@@ -130,6 +131,15 @@ export class ViewFormat<Value, Key> {
     return `${describeParts(this.relativeKey(key))} in ${JSON.stringify(this.prefix)}`
   }
 
+  /** Throws InvalidArgumentError if the keys of the view may include those of another view with a longer name. */
+  checkWholeDeletion(call: string): void {
+    if (!/[\p{L}\p{M}\p{N}]$/u.test(this.prefix)) return
+    const [own, other] = [this.prefix, `${this.prefix}0`].map((prefix) => JSON.stringify(prefix))
+    throw new InvalidArgumentError(
+      `${call} of the view ${own} would also delete the keys of a view such as ${other}: end the view's prefix with a separator such as "/", or call \`kv.clear({ prefix: ${own} })\` to delete every key that starts with it`,
+    )
+  }
+
   /** Throws InvalidArgumentError if the text that `increment` writes would bypass a schema, or be misread. */
   checkIncrement(): void {
     if (this.values === msgpack || this.values instanceof SchemaCodec)
@@ -147,7 +157,7 @@ export class ViewFormat<Value, Key> {
       const encoded = synchronous<ValueLike>(this.values.encode(value as Value), "the codec's `encode`")
       checkArgument('the result of encode', encoded, bytes)
       // An application's codec may reuse its buffer for the next value of a batch.
-      return { bytes: toBytes(this.values === msgpack ? encoded : copy(encoded)) }
+      return { bytes: this.values === msgpack ? toBytes(encoded) : copyBytes(encoded, 'a value') }
     } catch (cause) {
       if (cause instanceof InvalidArgumentError && cause.code === 'INVALID_VALUE') throw cause
       throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })

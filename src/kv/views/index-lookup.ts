@@ -10,10 +10,12 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { waitShape } from '../../base/options/option-kinds.js'
+import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { limitOf } from '../calls/ranges.js'
 import type { KeyValue, ReadOptions, WaitOptions } from '../kv.js'
+import { kvShapes } from '../option-shapes.js'
 import { OpenSnapshot } from '../snapshots/open-snapshot.js'
 import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
 import { checkBoundTypes } from './bound-types.js'
@@ -64,9 +66,9 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return this.#index.name
   }
 
-  async get(indexKey: unknown, rawOptions: WaitOptions = noOptions): Promise<Entry | undefined> {
+  async get(indexKey: unknown, rawOptions?: WaitOptions): Promise<Entry | undefined> {
     const { kv, format } = this.#set
-    const options = checkOptions(optionTable.indexGet, rawOptions)
+    const options = checkOptions(waitShape, rawOptions)
     if (!this.#index.isUnique)
       throw new InvalidArgumentError(`The ${this.#set.describe(this.#index)} is not unique: use \`scan({ prefix })\``)
     const position = uniquePositionOf(indexKey)
@@ -126,27 +128,27 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     })
   }
 
-  async *scan(options: LookupOptions = noOptions): AsyncGenerator<Entry, void, void> {
+  async *scan(options?: LookupOptions): AsyncGenerator<Entry, void, void> {
     const values = new ListedValues(this.#set, this.#index)
     for await (const [, entry] of this.#scan(options)) yield values.decode(entry)
   }
 
-  async count(options: LookupOptions = noOptions): Promise<number> {
+  async count(options?: LookupOptions): Promise<number> {
     let count = 0
     for await (const _ of this.#scan(options)) count++
     return count
   }
 
-  #scan(rawOptions: LookupOptions): AsyncIterable<Positioned> {
-    const shape = this.#attempt ? optionTable.transactionValueScan : optionTable.partsValueScan
-    const options = checkOptions(shape as typeof optionTable.partsValueScan, rawOptions)
+  #scan(rawOptions?: LookupOptions): AsyncIterable<Positioned> {
+    const shape = this.#attempt ? kvShapes.transactionValueScan : kvShapes.partsValueScan
+    const options = checkOptions(shape as typeof kvShapes.partsValueScan, rawOptions)
     return this.#hits({ ...rangeOfParts(options), reverse: options.reverse ?? false, limit: limitOf(options) }, options)
   }
 
-  async page(rawOptions: PageOptions<unknown> & ReadOptions = noOptions): Promise<Page<Entry>> {
+  async page(rawOptions?: PageOptions<unknown> & ReadOptions): Promise<Page<Entry>> {
     const { format } = this.#set
-    const shape = this.#attempt ? optionTable.transactionPage : optionTable.page
-    const options = checkOptions(shape as typeof optionTable.page, rawOptions)
+    const shape = this.#attempt ? kvShapes.transactionPage : kvShapes.page
+    const options = checkOptions(shape as typeof kvShapes.page, rawOptions)
     const scope = `${format.encodedPrefix}\0${toLatin1(Buffer.from(this.#index.name))}`
     const scan = (range: PositionScan) => this.#hits(range, options)
     return readPage(

@@ -9,12 +9,13 @@
  * 4. A write that lacks a live index is refused, or marks the index as failed in the same commit.
  * 5. A write that takes a key of a unique index rules out a duplicate, or is refused, or warns.
  */
+
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
+import { noOptions } from '../../base/options/options.js'
 import { copyBytes } from '../calls/copies.js'
-import { keepExpiry } from '../footprint.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
-import type { BufferedWrite } from '../transactions/backend.js'
+import { type BufferedWrite, knowsExpiry } from '../transactions/backend.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, isEnforced, isLive, isRequired, withFailure } from './catalog.js'
 import { openCatalog, prepareCatalog } from './first-write.js'
@@ -128,7 +129,7 @@ function collectChanges(
       const isNew = !before?.has(entry.position)
       if (isNew) claimed.push(entry)
       // An entry that stays is written again, because the write replaces the value's expiry.
-      if (isNew || write.expiry !== keepExpiry) changes.added.push([entry, entryExpiryOf(write)])
+      if (isNew || knowsExpiry(write)) changes.added.push([entry, entryExpiryOf(write)])
     }
   }
   return claimed
@@ -261,6 +262,8 @@ function fits({ limits }: BufferedTransaction, { base }: MaintainedIndex, positi
 }
 
 /** The expiry that an increment keeps is not known, so its entries are permanent. */
-function entryExpiryOf({ expiry, lease }: BufferedWrite): LifetimeOptions {
-  return typeof expiry === 'number' ? { ttlMs: entryTtlMs(expiry) } : { lease }
+function entryExpiryOf({ expiry, lease, leftMs }: BufferedWrite): LifetimeOptions {
+  const ttlMs = typeof expiry === 'number' ? expiry : (leftMs ?? Number.POSITIVE_INFINITY)
+  if (Number.isFinite(ttlMs)) return { ttlMs: entryTtlMs(ttlMs) }
+  return lease === undefined ? noOptions : { lease }
 }

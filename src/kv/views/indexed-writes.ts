@@ -9,13 +9,22 @@
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { InvalidArgumentError } from '../../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions, noOptions } from '../../base/options/options.js'
 import { copy, copyBytes } from '../calls/copies.js'
 import { expiryOf, expirySourceOf, incrementBy, listOf } from '../calls/kv-arguments.js'
-import { entryOf, withCopiedFence } from '../calls/kv-conveniences.js'
+import {
+  type Change,
+  changeOfMany,
+  changeOfOne,
+  type Entries,
+  entriesAfter,
+  splitExpiry,
+  waitOf,
+  withCopiedFence,
+} from '../calls/kv-conveniences.js'
 import { StoreArguments } from '../calls/store-arguments.js'
 import { checkDistinct } from '../calls/store-calls.js'
+import { checkTouchOptions } from '../calls/update-rules.js'
 import { conditionError } from '../calls/write-errors.js'
 import type { ClearOptions, ExtendedKV, ManyUpdater } from '../extended-kv.js'
 import type {
@@ -28,6 +37,7 @@ import type {
   LifetimeOptions,
   PutOperation,
   PutOptions,
+  UpdateOptions,
   Updater,
   ValueLike,
   ValueSource,
@@ -35,9 +45,11 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv.js'
+import { kvShapes } from '../option-shapes.js'
 import { tagOf } from '../sharding.js'
 import type { Transaction } from '../transaction.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
+import { writeChanges } from '../transactions/run-update.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
 import { prepareCatalog } from './first-write.js'
 import { prefetchEntries, track } from './index-maintenance.js'
@@ -49,7 +61,6 @@ export type ViewWrites = Pick<
   'put' | 'delete' | 'increment' | 'batch' | 'getOrPut' | 'update' | 'updateMany' | 'touch' | 'clear'
 >
 
-type Entries = (KeyValue | undefined)[]
 type ChangeOptions = FenceOptions & LifetimeOptions
 /** It must await `check`, which tests the fence and the conditions, if it writes. */
 type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () => Promise<void>) => Promise<Result>
@@ -72,18 +83,18 @@ export class IndexedWrites implements ViewWrites {
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
-    const options = { ...checkOptions(optionTable.put, rawOptions, key) }
-    const { ttlMs, lease } = options
+    const options = { ...checkOptions(kvShapes.put, rawOptions) }
+    const [expiry] = splitExpiry(options)
     const content = copy(value)
     const finish: Body<{ version: number }> = async (_attempt, [current], check) => {
       await check()
       return { version: nextVersion(current) }
     }
-    return this.#run([key], options, finish, (attempt) => attempt.put(key, content, { ttlMs, lease }))
+    return this.#run([key], options, finish, (attempt) => attempt.put(key, content, expiry))
   }
 
   async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
-    return this.#run([key], checkOptions(optionTable.write, rawOptions, key), async (attempt, [current], check) => {
+    return this.#run([key], checkOptions(kvShapes.write, rawOptions), async (attempt, [current], check) => {
       attempt.delete(key)
       await check()
       return { deleted: current !== undefined }
@@ -95,22 +106,21 @@ export class IndexedWrites implements ViewWrites {
     by: number | bigint = 1,
     rawOptions: PutOptions = noOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const { ttlMs, lease, ...options } = checkOptions(optionTable.increment, rawOptions, key)
+    const options = { ...checkOptions(kvShapes.put, rawOptions) }
+    const [expiry] = splitExpiry(options)
     const amount = incrementBy(by)
-    return this.#run([key], { ...options, ttlMs, lease }, async (attempt, [current], check) => {
+    return this.#run([key], options, async (attempt, [current], check) => {
       await check()
-      return { version: nextVersion(current), ...(await attempt.increment(key, amount, { ttlMs, lease })) }
+      return { version: nextVersion(current), ...(await attempt.increment(key, amount, expiry)) }
     })
   }
 
   async batch(operations: readonly BatchOperation[], rawOptions: ChangeOptions = noOptions): Promise<BatchResult> {
-    const { ttlMs, lease, ...options } = checkOptions(optionTable.transaction, rawOptions, operations)
-    const checked = this.#arguments.batch(operations, { ttlMs, lease })
+    const [expiry, options] = splitExpiry(checkOptions(kvShapes.change, rawOptions))
+    const checked = this.#arguments.batch(operations, expiry)
     if (checked === null) return { revision: 0 }
     const [steps] = checked.transaction.branches
-    const expiries = operations
-      .map((operation) => expirySourceOf(operation as PutOperation, { ttlMs, lease }))
-      .map((source) => ({ ttlMs: source.ttlMs, lease: source.lease }))
+    const expiries = operations.map((operation) => splitExpiry(expirySourceOf(operation as PutOperation, expiry))[0])
     const keys = steps.map(({ key }) => key)
     const finish: Body<object> = (_attempt, _current, check) => check().then(() => ({}))
     return this.#run(keys, options, finish, (attempt) => {
@@ -126,7 +136,7 @@ export class IndexedWrites implements ViewWrites {
     value: ValueSource,
     rawOptions: ChangeOptions = noOptions,
   ): Promise<KeyValue & { readonly created: boolean }> {
-    const options = checkOptions(optionTable.getOrPut, rawOptions, key)
+    const options = checkOptions(kvShapes.change, rawOptions)
     let content: ValueLike | Promise<ValueLike> | undefined = typeof value === 'function' ? undefined : copy(value)
     let created = false
     const create: ManyUpdater = async ([current]) => {
@@ -135,36 +145,28 @@ export class IndexedWrites implements ViewWrites {
       content ??= Promise.resolve((value as () => ValueLike | Promise<ValueLike>)()).then(copy)
       return [await content]
     }
-    const [entry] = await this.#change([key], options, create, { onlyIfAbsent: true })
+    const [entry] = await this.#change([key], options, changeOfMany(create), { onlyIfAbsent: true })
     return { ...entry!, created }
   }
 
-  async update(key: KeyLike, change: Updater, rawOptions: ChangeOptions = noOptions): Promise<KeyValue | undefined> {
-    const [entry] = await this.#change([key], checkOptions(optionTable.change, rawOptions, key), async ([current]) => {
-      const value = await change(current)
-      return [value === null && current === undefined ? undefined : value]
-    })
-    return entry
+  async update(key: KeyLike, updater: Updater, options?: UpdateOptions): Promise<KeyValue | undefined> {
+    return (await this.#change([key], checkOptions(kvShapes.update, options), changeOfOne(updater)))[0]
   }
 
-  async updateMany(
-    keys: readonly KeyLike[],
-    change: ManyUpdater,
-    options: ChangeOptions = noOptions,
-  ): Promise<Entries> {
+  async updateMany(keys: readonly KeyLike[], change: ManyUpdater, options?: UpdateOptions): Promise<Entries> {
     // The store reports an empty list.
     if (listOf(keys, 'keys').length === 0) return this.#kv.updateMany(keys, change, options)
     checkDistinct(keys)
-    return this.#change(keys, checkOptions(optionTable.change, options, keys), change, { fencesReads: true })
+    return this.#change(keys, checkOptions(kvShapes.update, options), changeOfMany(change), { fencesReads: true })
   }
 
   async touch(key: KeyLike, options: ChangeOptions = noOptions): Promise<boolean> {
-    return (await this.update(key, (current) => current?.value, options)) !== undefined
+    return (await this.update(key, (current) => current?.value, checkTouchOptions(options))) !== undefined
   }
 
   /** The view has checked the options. */
   async clear({ fence, ...range }: ClearOptions): Promise<number> {
-    const options = withCopiedFence({ signal: range.signal, timeoutMs: range.timeoutMs, fence })
+    const options = withCopiedFence({ ...waitOf(range), ...(fence && { fence }) })
     // A step reads the values, so their size limits it too.
     const weightOf = ({ value }: KeyValue) => 1 + value.length / bytesPerDeletedKey
     let deleted = 0
@@ -187,16 +189,17 @@ export class IndexedWrites implements ViewWrites {
   /** The store's `updateMany` tests the fence already when it reads, and its other calls only if they write. */
   async #change(
     keys: readonly KeyLike[],
-    options: ChangeOptions,
-    change: ManyUpdater,
+    given: UpdateOptions,
+    change: Change,
     { fencesReads = false, onlyIfAbsent = false } = {},
   ): Promise<Entries> {
-    const { ttlMs, lease } = options
+    const options = { ...given }
     const order = WriteOrder.of(this.#kv)
     let mustYield = true
     const { names, next, prepare, run } = this.#plan(keys, options, async (attempt, current, check) => {
       if (fencesReads) await check()
-      const values = writeChanges(attempt, keys, await change(current), { ttlMs, lease })
+      const values = await change(current)
+      await writeChanges(attempt, keys, values, options, true)
       if (values.every((value) => value === undefined)) return { current, values }
       // The store would have sent the pending writes already, so this call would lose against them, and read again.
       if (mustYield && order.hasPendingWrites(names)) throw overtaken
@@ -213,11 +216,7 @@ export class IndexedWrites implements ViewWrites {
       await order.awaitPendingWrites(names, next)
       return this.#kv.transaction(run, next())
     })
-    return current.map((entry, at) => {
-      const value = values[at]
-      if (value == null) return value === null ? undefined : entry
-      return entryOf(keys[at]!, value, { version: nextVersion(entry), revision })
-    })
+    return entriesAfter(keys, current, values, (at) => ({ version: nextVersion(current[at]), revision }))
   }
 
   /** Runs a call that the store would send at once, and adds the revision to its result. */
@@ -299,23 +298,6 @@ const noLimits = {
 /** It reads the revision only for a condition, because that keeps the call from sharing a commit. */
 function meetsConditions(entry: WriteResult, ifVersion: number | undefined, ifRevision: number | undefined): boolean {
   return (ifVersion == null || ifVersion === entry.version) && (ifRevision == null || ifRevision === entry.revision)
-}
-
-/** Buffers the result of an updater, and returns copies of its values. */
-function writeChanges(
-  attempt: BufferedTransaction,
-  keys: readonly KeyLike[],
-  changes: Awaited<ReturnType<ManyUpdater>>,
-  expiry: LifetimeOptions,
-): (Uint8Array | null | undefined)[] {
-  if (changes.length !== keys.length)
-    throw new InvalidArgumentError(`Expected \`change\` to return ${keys.length} values, got ${changes.length}`)
-  const values = changes.map((value) => (value == null ? value : copyBytes(value, 'a value')))
-  for (const [at, value] of values.entries()) {
-    if (value === null) attempt.delete(keys[at]!)
-    else if (value !== undefined) attempt.put(keys[at]!, value, expiry)
-  }
-  return values
 }
 
 function nextVersion(entry: KeyValue | undefined): number {

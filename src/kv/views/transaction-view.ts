@@ -5,9 +5,10 @@
  */
 
 import { toBytes, toLatin1 } from '../../base/bytes.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
+import { kvShapes } from '../option-shapes.js'
 import type { TransactionScanOptions } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import type { ViewFormat } from './format.js'
@@ -51,27 +52,27 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   }
 
   scan(
-    options: TransactionViewScanOptions<Key> & UnreadableOptions<Key> = noOptions,
+    options?: TransactionViewScanOptions<Key> & UnreadableOptions<Key>,
   ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
     scanning.add(this.#attempt)
-    return this.#format.decodeScan(this.#attempt, () => checkOptions(optionTable.transactionValueScan, options))
+    return this.#format.decodeScan(this.#attempt, () => checkOptions(kvShapes.transactionValueScan, options))
   }
 
-  async *keys(options: TransactionViewScanOptions<Key> = noOptions): AsyncGenerator<Key, void, void> {
+  async *keys(options?: TransactionViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
     for await (const key of this.#attempt.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
   }
 
-  async count(options: TransactionViewScanOptions<Key> = noOptions): Promise<number> {
+  async count(options?: TransactionViewScanOptions<Key>): Promise<number> {
     return this.#attempt.count(this.#scanOptions(options))
   }
 
-  async page(options: PageOptions<Key> = noOptions): Promise<Page<ViewEntry<Value, Key>>> {
+  async page(options?: PageOptions<Key>): Promise<Page<ViewEntry<Value, Key>>> {
     scanning.add(this.#attempt)
-    return readViewPage(this.#attempt, this.#format, checkOptions(optionTable.transactionPage, options))
+    return readViewPage(this.#attempt, this.#format, checkOptions(kvShapes.transactionPage, options))
   }
 
-  #scanOptions(options: TransactionViewScanOptions<Key>): TransactionScanOptions {
-    return this.#format.withPrefix(checkOptions(optionTable.transactionViewScan, options))
+  #scanOptions(options?: TransactionViewScanOptions<Key>): TransactionScanOptions {
+    return this.#format.withPrefix(checkOptions(kvShapes.transactionViewScan, options))
   }
 
   put(key: Key, value: Input, options?: LifetimeOptions): void {

@@ -100,7 +100,7 @@ export interface ViewEntry<Value, Key = string> {
  */
 export interface ViewRange<Key = string> {
   /** Includes only keys that start with this prefix, or with these parts. */
-  readonly prefix?: KeyBound<Key> | undefined
+  readonly prefix?: KeyBound<Key>
   /** Includes only keys greater than this one. */
   readonly gt?: KeyBound<Key> | undefined
   /** Includes only keys greater than or equal to this one. */
@@ -111,16 +111,21 @@ export interface ViewRange<Key = string> {
   readonly lte?: KeyBound<Key> | undefined
 }
 
+/** The range of a deletion, in which no bound may be undefined. */
+export type DeletedRange<Key = string> = {
+  readonly [Name in keyof ViewRange<Key>]?: Exclude<ViewRange<Key>[Name], undefined>
+}
+
 /** `ScanOptions` with a range that is relative to the view's prefix. */
 export type ViewScanOptions<Key = string> = Omit<ScanOptions, keyof ViewRange | 'keysOnly'> & ViewRange<Key>
 /** `ClearOptions` with a range that is relative to the view's prefix. */
-export type ViewClearOptions<Key = string> = Omit<ClearOptions, keyof ViewRange> & ViewRange<Key>
+export type ViewClearOptions<Key = string> = Omit<ClearOptions, keyof ViewRange> & DeletedRange<Key>
 /** `WatchOptions` with a key or range that is relative to the view's prefix. */
 export type ViewWatchOptions<Key = string> = Omit<WatchOptions, keyof ViewRange | 'key'> &
   ViewRange<Key> &
   UnreadableOptions<Key> & {
     /** Watches only this key, which is relative to the view's prefix. */
-    readonly key?: Key | undefined
+    readonly key?: Key
   }
 /** The options of a scan within a transaction. The transaction's own `signal` and `timeoutMs` apply to it. */
 export type TransactionViewScanOptions<Key = string> = Omit<ViewScanOptions<Key>, keyof ReadOptions>

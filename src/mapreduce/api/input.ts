@@ -8,10 +8,9 @@ import { Readable } from 'node:stream'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { iterable } from '../../base/options/option-kinds.js'
-import { checkArgument, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
-import { rememberOptions } from '../../base/options/refusals.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkArgument, checkSurplus, noOptions, takeOptions } from '../../base/options/options.js'
 import type { KeyLike } from '../../kv/kv.js'
+import { jobShapes } from './option-shapes.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 import type { ViewSignature } from './views.js'
 
@@ -136,8 +135,8 @@ export interface FromJobOptions<Name extends string = JobName> {
  */
 export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
   checkSurplus('fromJob', 1, arguments)
-  const stage = takeOptions(optionTable.fromJob, options as FromJobOptions<string>)
-  return rememberOptions({ ...stage, kind: 'job' }, options)
+  const stage = takeOptions(jobShapes.fromJob, options as FromJobOptions<string>)
+  return { ...stage, kind: 'job' }
 }
 
 /**
@@ -163,21 +162,21 @@ export function fromFiles(
   options: FromFilesOptions = noOptions,
 ): JobInput {
   checkSurplus('fromFiles', 2, arguments)
-  const { encoding, inputFormat, ...layout } = takeOptions(optionTable.fromFiles, options)
+  const { encoding, inputFormat, ...layout } = takeOptions(jobShapes.fromFiles, options)
   const csv = checkCsv(layout)
   if (encoding !== undefined) checkEncoding(encoding)
   checkChoice('inputFormat', inputFormat, inputFormats)
   if (csv !== undefined && (inputFormat ?? 'csv') !== 'csv')
     throw new InvalidArgumentError(`The options for CSV cannot be combined with \`inputFormat: '${inputFormat}'\``)
   const reading = { encoding, csv, ...(inputFormat && { inputFormat }) }
-  if (isStream(paths)) return rememberOptions({ kind: 'files', paths: [], stream: paths, ...reading }, options)
+  if (isStream(paths)) return { kind: 'files', paths: [], stream: paths, ...reading }
   const list = typeof paths === 'string' ? [paths] : paths
   if (!Array.isArray(list))
     throw new InvalidArgumentError(`Expected \`paths\` to be a path or an array of paths, got ${describe(paths)}`)
   if (list.length === 0 || [...list].some((path) => typeof path !== 'string' || path === '' || path.includes('\0'))) {
     throw new InvalidArgumentError('fromFiles needs at least one path, and every path must be a non-empty string')
   }
-  return rememberOptions({ kind: 'files', paths: [...list], ...reading }, options)
+  return { kind: 'files', paths: [...list], ...reading }
 }
 
 /** Validates the CSV options. Returns undefined if none is set. */

@@ -1,9 +1,12 @@
 /** JobHandle is the caller's handle to a running job. */
 
 import { rethrowToCaller } from '../../base/caller-frames.js'
+import { checkSurplus } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { systemRuntime } from '../../base/runtime.js'
+import { waitFor } from '../../base/signals.js'
 import { yielding } from '../../base/yielding.js'
+import type { WaitOptions } from '../../kv/kv.js'
 import type { JobEvent, JobEvents } from './events.js'
 import type { JobResult } from './job-result.js'
 import type { JobOutput } from './output.js'
@@ -45,9 +48,12 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
    * @throws InvalidArgumentError with a code such as `UNKNOWN_JOB`, `INVALID_JOB` or `INPUT_UNREADABLE`.
    * @throws OutcomeUnknownError if the store was unreachable during the commit, or a cancellation reached no node.
    * @throws ClosedError if this node is closed while the job continues without it.
+   * @throws UnavailableError `TIMEOUT` after `timeoutMs` (default: no limit), or the reason of `signal`. Both end only
+   * the wait, and the job goes on.
    */
-  result(): Promise<JobResult<Output>> {
-    const result: Promise<JobResult<Output>> = yielding(this.#result).catch((error) => {
+  result(options?: WaitOptions): Promise<JobResult<Output>> {
+    const ended = waitFor(() => this.#result, options, systemRuntime, `Job ${this.jobId} did not end`)
+    const result: Promise<JobResult<Output>> = yielding(ended).catch((error) => {
       try {
         return rethrowToCaller(error)
       } finally {
@@ -60,11 +66,14 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
 
   /**
    * Stops the job on all nodes and removes what it wrote, then resolves. It has no effect once the output is committed.
-   * `reason` becomes the `cause` of the JobCancelledError.
+   * `reason` becomes the `cause` of the JobCancelledError. `timeoutMs` and `signal` end only the wait.
    */
-  async cancel(reason?: unknown): Promise<void> {
-    this.#cancel(reason)
-    await this.#result.catch(() => {})
+  async cancel(reason?: unknown, options?: WaitOptions): Promise<void> {
+    const stop = async () => {
+      this.#cancel(reason)
+      await this.#result.catch(() => {})
+    }
+    await waitFor(stop, options, systemRuntime, `Job ${this.jobId} did not stop`)
   }
 
   /** Iterates over all future events. To receive every event, start in the event loop tick that started the job. */

@@ -1,21 +1,14 @@
 /** The options with which a caller starts a job, their defaults and their validation. */
-import { isDeepStrictEqual } from 'node:util'
+
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import {
-  checkCompletePart,
-  optionTable,
-  partTable,
-  type ShapeOf,
-  takeOptions,
-  withDefaults,
-} from '../../base/options/options.js'
-import { rememberedOptions } from '../../base/options/refusals.js'
+import { checkCompletePart, type ShapeOf, takeOptions, withDefaults } from '../../base/options/options.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
 import { limits } from './limits.js'
+import { jobParts, jobShapes } from './option-shapes.js'
 import type { JobOutput } from './output.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
 import { overlap, sourceOf, sourcesOf } from './store-input.js'
@@ -190,30 +183,15 @@ type PartShapes<Part extends { kind: string }, Role extends string> = {
 }
 
 /** The type makes it a compile error if the table lacks a field of an input or output, which would then be refused. */
-const partShapes: PartShapes<JobInput, 'Input'> & PartShapes<JobOutput, 'Output'> = partTable
+const partShapes: PartShapes<JobInput, 'Input'> & PartShapes<JobOutput, 'Output'> = jobParts
 
-/** Options of a job that a caller may expect its input or output to honour. */
-const jobWideOptions = ['params', 'reducers', 'skipBadRecords', 'detached'] as const
-
-/**
- * Validates the inputs of a chain and its output, which a caller may have built or changed by hand. An option of the
- * job that was passed to one of them is harmless only if the job has it too, which is not known before this point.
- */
+/** Validates the inputs of a chain and its output, which a caller may have built or changed by hand. */
 function checkParts(options: JobOptions<JobOutput, string>): void {
   checkCompletePart(partShapes[`${options.output.kind}Output`], options.output, 'output')
-  checkJobWideOptions(options.output, 'output', options)
   for (let stage: FromJobOptions<string> = options; ; stage = stage.input) {
     checkCompletePart(partShapes[`${stage.input.kind}Input`], stage.input, 'input')
-    checkJobWideOptions(stage.input, 'input', { ...options, ...stage })
     if (stage.input.kind !== 'job') return
   }
-}
-
-function checkJobWideOptions(part: JobInput | JobOutput, role: string, job: JobOptions<JobOutput, string>): void {
-  const given = rememberedOptions(part)
-  for (const name of jobWideOptions)
-    if (given[name] !== undefined && !(name in part) && !isDeepStrictEqual(given[name], job[name]))
-      throw new InvalidArgumentError(`\`${name}\` is not an option of the job's ${role}: pass it to mapReduce()`)
 }
 
 /**
@@ -221,7 +199,7 @@ function checkJobWideOptions(part: JobInput | JobOutput, role: string, job: JobO
  * @throws InvalidArgumentError
  */
 export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptions {
-  const options = takeOptions(optionTable.job, unchecked)
+  const options = takeOptions(jobShapes.job, unchecked)
   const chain = checkChain(options)
   const outputKinds: unknown[] = ['folder', 'kv', 'view', 'array']
   if (!outputKinds.includes(options.output?.kind))

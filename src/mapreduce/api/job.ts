@@ -10,10 +10,10 @@
 
 import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { checkPart, partTable } from '../../base/options/options.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkPart, checkSurplus } from '../../base/options/options.js'
 import type { RecordKind } from './data-formats.js'
 import { withConversionAdvice } from './errors.js'
+import { jobParts } from './option-shapes.js'
 import type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord } from './views.js'
 
 /** A key that a job emits and receives in `reduce`: a string, or bytes if the job sets `keys: 'bytes'`. */
@@ -242,7 +242,7 @@ export function defineJob<
     throw new InvalidArgumentError(`Invalid job definition: ${reason}`, 'INVALID_JOB')
   }
   try {
-    checkPart(partTable.definition, definition, 'the definition')
+    checkPart(jobParts.definition, definition, 'the definition')
   } catch (error) {
     reject(withConversionAdvice(messageOf(error)))
   }

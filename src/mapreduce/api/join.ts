@@ -5,11 +5,11 @@
  */
 
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { checkPart, partTable } from '../../base/options/options.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkPart, checkSurplus } from '../../base/options/options.js'
 import type { KeyParts } from '../../kv/view.js'
 import { type Finding, report } from './column-findings.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
+import { jobParts } from './option-shapes.js'
 
 /**
  * The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this
@@ -94,7 +94,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
     throw new InvalidArgumentError(`Invalid join definition: ${reason}`, 'INVALID_JOB')
   }
   try {
-    checkPart(partTable.join, definition, 'the definition')
+    checkPart(jobParts.join, definition, 'the definition')
   } catch (error) {
     reject(messageOf(error))
   }

@@ -4,14 +4,13 @@
 
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
-import { rememberOptions } from '../../base/options/refusals.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkSurplus, noOptions, takeOptions } from '../../base/options/options.js'
 import type { KeyLike } from '../../kv/kv.js'
-import type { ViewRange } from '../../kv/view.js'
+import type { DeletedRange, ViewRange } from '../../kv/view.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { KeySource } from './input.js'
 import type { JobKey } from './job.js'
+import { jobShapes } from './option-shapes.js'
 import { overlap, setsOptions, sourceOf } from './store-input.js'
 import { type AnyView, type KeyOfView, signatureOf, type ViewSignature } from './views.js'
 
@@ -120,10 +119,10 @@ export function toFolder(
   checkSurplus('toFolder', 2, arguments)
   if (typeof path !== 'string' || path === '' || path.includes('\0'))
     throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
-  const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
+  const { overwrite = false, format = 'text' } = takeOptions(jobShapes.toFolder, options)
   if (!['text', 'tsv', 'json', 'csv'].includes(format))
     throw new InvalidArgumentError(`\`format\` must be "text", "tsv", "json" or "csv", got "${format}"`)
-  return rememberOptions({ kind: 'folder', path, overwrite, format }, options)
+  return { kind: 'folder', path, overwrite, format }
 }
 
 /**
@@ -137,7 +136,8 @@ export function toFolder(
  * `INVALID_JOB`. It fails with `OUTPUT_FAILED` if it emits a key twice or would violate a unique index, and with
  * OutputExistsError while another job writes the view.
  *
- * @throws InvalidArgumentError if `mode` is missing, or if the view overlaps `quorate/`.
+ * @throws InvalidArgumentError if `mode` is missing, if the view overlaps `quorate/`, or if `replace` has no range and the
+ * view's prefix ends in a letter or digit.
  * @example
  * const words = node.kv.view<number>('frequencies/')
  * const output = toKv(words, { mode: 'replace' })
@@ -146,7 +146,7 @@ export function toFolder(
  */
 export function toKv<Target extends AnyView>(
   view: Target,
-  options: ToViewOptions & ViewRange<KeyOfView<Target>>,
+  options: ToViewOptions & DeletedRange<KeyOfView<Target>>,
 ): ViewOutput
 /**
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
@@ -172,25 +172,21 @@ export function toKv(
   options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined },
   viewOptions?: ToViewOptions,
 ) {
-  // Without its range, `replace` would delete the whole view.
-  if (viewOptions?.mode === 'replace' && boundNames.some((name) => name in Object(arguments[2])))
-    throw new InvalidArgumentError("toKv takes the range beside the mode, as in `{ mode: 'replace', prefix }`")
   checkSurplus('toKv', 2, arguments)
   const declaration = declarationOf(options)
   if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
-  if (setsOptions(viewOptions)) throw new InvalidArgumentError('toKv takes a second argument only after a view')
-  const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
+  if (viewOptions !== undefined) throw new InvalidArgumentError('toKv takes a second argument only after a view')
+  const { prefix, overwrite = false } = takeOptions(jobShapes.toKv, options)
   if (toBytes(prefix).length === 0)
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
-  return rememberOptions<KvOutput>({ kind: 'kv', prefix, overwrite }, options)
+  return { kind: 'kv', prefix, overwrite }
 }
 
 /** Ten years, which is the longest time to live of a key. */
 const maxKeepUndoMs = 3650 * 86_400_000
-const boundNames = ['prefix', 'gt', 'gte', 'lt', 'lte'] as const
 
 function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & ViewRange<unknown>): ViewOutput {
-  const { mode, keepUndoMs, ...bounds } = takeOptions(optionTable.toView, options)
+  const { mode, keepUndoMs, ...bounds } = takeOptions(jobShapes.toView, options)
   const { prefix } = declaration.format
   if (mode !== 'merge' && mode !== 'replace')
     throw new InvalidArgumentError(
@@ -205,16 +201,14 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
   const view = signatureOf(declaration, 'writes')
   const undo = keepUndoMs === undefined ? {} : { keepUndoMs }
   const output = { kind: 'view', prefix: toBytes(prefix), view, mode, ...undo, declaration } as const
-  // A variable that is not set would otherwise turn one day into all days.
-  const unset = boundNames.find((name) => name in options && bounds[name] === undefined)
-  if (unset !== undefined && mode === 'replace')
-    throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace keys without that bound, leave it out`)
-  if (!setsOptions(bounds)) return rememberOptions(output, options)
+  if (mode === 'replace' && !setsOptions(bounds))
+    declaration.format.checkWholeDeletion(`toKv(view, { mode: 'replace' })`)
+  if (!setsOptions(bounds)) return output
   if (mode === 'merge')
     throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
   const { from, to } = sourceOf(declaration.format.withPrefix(bounds))
   if (!overlap({ from, to })) throw new InvalidArgumentError('The range to replace is empty: check its bounds')
-  return rememberOptions({ ...output, range: { from, to } }, options)
+  return { ...output, range: { from, to } }
 }
 
 /**
@@ -233,10 +227,10 @@ export function toArray<Key extends JobKey = JobKey, Value = unknown>(
   } = noOptions,
 ): ArrayOutput<Key, Value> {
   checkSurplus('toArray', 1, arguments)
-  const { maxBytes = 64 * 1024 * 1024 } = takeOptions(optionTable.toArray, options)
+  const { maxBytes = 64 * 1024 * 1024 } = takeOptions(jobShapes.toArray, options)
   if (!Number.isSafeInteger(maxBytes) || maxBytes < 0)
     throw new InvalidArgumentError(`maxBytes must be a non-negative integer, got ${maxBytes}`)
-  return rememberOptions({ kind: 'array', maxBytes }, options)
+  return { kind: 'array', maxBytes }
 }
 
 /** The size and checksum of one finished part of the output. */

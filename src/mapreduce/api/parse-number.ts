@@ -7,8 +7,7 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { string } from '../../base/options/option-kinds.js'
-import { checkPart, noOptions } from '../../base/options/options.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkPart, checkSurplus, noOptions } from '../../base/options/options.js'
 import { quote } from '../../base/values/raw-text.js'
 import { type DecimalMark, readingsOf, readingWith } from '../util/number-text.js'
 

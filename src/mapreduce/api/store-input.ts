@@ -10,15 +10,14 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { isObject } from '../../base/options/option-kinds.js'
-import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
-import { rememberOptions } from '../../base/options/refusals.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkSurplus, noOptions, takeOptions } from '../../base/options/options.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { KeyLike, ScanOptions } from '../../kv/kv.js'
 import type { ViewRange } from '../../kv/view.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobInput, KeySource } from './input.js'
 import { limits } from './limits.js'
+import { jobShapes } from './option-shapes.js'
 import { type AnyView, type KeyOfView, signatureOf } from './views.js'
 
 /** The option that all forms of `fromKv` have. */
@@ -68,15 +67,15 @@ export function fromKv(options: FromKvOptions): JobInput
 export function fromKv(input: object, options: ViewRange<unknown> & InputSnapshotOptions = noOptions): JobInput {
   checkSurplus('fromKv', 2, arguments)
   const view = declarationOf(input)
-  if (view !== undefined) return rememberOptions(fromView(view, options), options)
+  if (view !== undefined) return fromView(view, options)
   const isSeveral = isObject(input) && !('prefix' in input) && Object.values(input).some(isStoreInput)
-  if (isSeveral) return rememberOptions(fromSeveral(input, options), options)
-  if (setsOptions(options)) throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
-  return rememberOptions(fromRange(input as FromKvOptions), input)
+  if (isSeveral) return fromSeveral(input, options)
+  if (options !== noOptions) throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
+  return fromRange(input as FromKvOptions)
 }
 
 function fromView(view: ViewDeclaration, options: ViewRange<unknown> & InputSnapshotOptions): JobInput {
-  const { snapshot, ...range } = takeOptions(optionTable.fromView, options)
+  const { snapshot, ...range } = takeOptions(jobShapes.fromView, options)
   const source = {
     ...sourceOf(view.format.withPrefix(range), view.format.prefix),
     store: view.kv,
@@ -86,16 +85,16 @@ function fromView(view: ViewDeclaration, options: ViewRange<unknown> & InputSnap
 }
 
 function fromRange(options: FromKvOptions): JobInput {
-  const { snapshot, prefix, ...bounds } = takeOptions(optionTable.fromKv, options)
+  const { snapshot, prefix, ...bounds } = takeOptions(jobShapes.fromKv, options)
   const hasBounds = Object.values(bounds).some((bound) => bound !== undefined)
   if (prefix === undefined && !hasBounds)
     throw new InvalidArgumentError('fromKv needs a view, or a range with a `prefix` or a bound')
   if (prefix !== undefined && !hasBounds && !snapshot) return { kind: 'kv', prefix }
-  return { kind: 'ranges', sources: [sourceOf({ ...bounds, prefix })], snapshot }
+  return { kind: 'ranges', sources: [sourceOf({ ...bounds, prefix: prefix ?? '' })], snapshot }
 }
 
 function fromSeveral(inputs: object, options: InputSnapshotOptions): JobInput {
-  const { snapshot } = takeOptions(optionTable.fromSeveral, options)
+  const { snapshot } = takeOptions(jobShapes.fromSeveral, options)
   const sources = Object.entries(inputs).map(([name, input]) => namedSource(name, input, snapshot))
   if (sources.length > limits.maxSources || sources.some(({ name }) => name!.length > limits.maxNameLength))
     throw new InvalidArgumentError(

@@ -7,11 +7,11 @@
 import { toBytes } from '../../base/bytes.js'
 import { UnavailableError } from '../../base/errors.js'
 import { bytes, store } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkArgument, checkOptions, checkSurplus, noOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
+import { kvShapes } from '../../kv/option-shapes.js'
 import type { JobKey } from '../api/job.js'
 import { generationPrefix } from './generations.js'
 import { type Committed, outputReplaced, readManifest } from './manifest.js'
@@ -19,7 +19,7 @@ import { type Committed, outputReplaced, readManifest } from './manifest.js'
 /** The options of `OutputReader.scan`. They work like those of `KV.scan`, on the keys that the job emitted. */
 export interface OutputScanOptions extends ReadOptions {
   /** Includes only keys that start with this prefix. */
-  readonly prefix?: KeyLike | undefined
+  readonly prefix?: KeyLike
   /** Includes only keys greater than this one. */
   readonly gt?: KeyLike | undefined
   /** Includes only keys greater than or equal to this one. */
@@ -78,8 +78,8 @@ export class OutputReader<Value = unknown> {
    * @example
    * const count = await counts.get('whale')
    */
-  async get(key: JobKey, rawOptions: ReadOptions = noOptions): Promise<Value | undefined> {
-    const options = checkOptions(optionTable.openOutput, rawOptions, key)
+  async get(key: JobKey, rawOptions?: ReadOptions): Promise<Value | undefined> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     checkArgument('key', key, bytes)
     for (;;) {
       const { generation } = this.#committed
@@ -102,15 +102,15 @@ export class OutputReader<Value = unknown> {
    * @example
    * for await (const [word, count] of counts.scan({ prefix: 'wh', limit: 10 })) console.log(word, count)
    */
-  async *scan(options: OutputScanOptions = noOptions): AsyncGenerator<readonly [JobKey, Value]> {
-    const { prefix, gt, gte, lt, lte, ...rest } = checkOptions(optionTable.output, options)
+  async *scan(options?: OutputScanOptions): AsyncGenerator<readonly [JobKey, Value]> {
+    const { prefix, gt, gte, lt, lte, ...rest } = checkOptions(kvShapes.viewScan, options)
     const { generation, keys } = this.#committed
     const base = generationPrefix(this.#prefix, generation)
     const withBase = (key: KeyLike | undefined): Uint8Array | undefined =>
       key === undefined ? undefined : Buffer.concat([base, toBytes(key)])
     for await (const { key, value } of this.#kv.scan({
       ...rest,
-      prefix: withBase(prefix ?? ''),
+      prefix: withBase(prefix ?? '')!,
       gt: withBase(gt),
       gte: withBase(gte),
       lt: withBase(lt),
@@ -145,7 +145,7 @@ export async function openOutput<Value = unknown>(
   checkSurplus('openOutput', 3, arguments)
   checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, bytes)
-  const options = checkOptions(optionTable.openOutput, rawOptions, prefix)
+  const options = checkOptions(kvShapes.read, rawOptions)
   const { current } = (await readManifest(kv, prefix, options.signal, options)).manifest
   if (current === undefined) throw new UnavailableError('No job has committed an output at this prefix', 'NO_OUTPUT')
   return new OutputReader<Value>(kv, prefix, current)

@@ -8,7 +8,7 @@
  */
 
 import { messageOf, QuorateError } from '../../base/errors.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkSurplus } from '../../base/options/options.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import { type IdObserver, idObserverOf } from '../api/id-mistakes.js'

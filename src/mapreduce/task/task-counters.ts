@@ -2,7 +2,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkSurplus } from '../../base/options/options.js'
 import { quote } from '../../base/values/raw-text.js'
 import { checkWellFormed } from '../../base/values/value-check.js'
 import { warningPrefix } from '../api/counters.js'

@@ -58,7 +58,8 @@ export class StagingArea {
       if (holder !== this.#jobId) await this.#requireAbandoned(holder, signal)
       return this.#jobId
     }
-    this.#lockRevision = (await this.#kv.update(this.#lockKey, take, { signal, lease }))!.revision
+    const options = lease === undefined ? { signal, ttlMs: Number.POSITIVE_INFINITY } : { signal, lease }
+    this.#lockRevision = (await this.#kv.update(this.#lockKey, take, options))!.revision
     if (holder !== this.#jobId) await this.#kv.clear({ prefix: this.#prefixOf(holder), signal })
   }
 

@@ -1,10 +1,11 @@
 /** The public functions that list and undo the outputs of jobs. They check their arguments, and then load undo.ts. */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { onDemand } from '../../base/on-demand.js'
 import { describe } from '../../base/options/messages.js'
-import { checkTimeout, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { waitShape } from '../../base/options/option-kinds.js'
+import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../../base/options/options.js'
 import { workOf } from '../../base/store-work.js'
-import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import { checkJobId } from '../api/job-options.js'
@@ -72,7 +73,7 @@ function checkView(view: unknown): ViewDeclaration {
 }
 
 function checkWait(options: WaitOptions): WaitOptions {
-  const wait = takeOptions(optionTable.undoOutput, options)
+  const wait = takeOptions(waitShape, options)
   if (wait.timeoutMs !== undefined) checkTimeout('timeoutMs', wait.timeoutMs)
   return wait
 }

@@ -1,11 +1,13 @@
 /** ClientReads turns a client's reads, scans and watch polls into operations for the groups that own their shards. */
+
 import { InvalidArgumentError } from '../../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkOptions, noOptions } from '../../base/options/options.js'
 import { copyScanOptions, throwOnIteration } from '../../kv/calls/ranges.js'
 import { Consistency, type ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../../kv/kv.js'
+import { kvShapes } from '../../kv/option-shapes.js'
 import type { Partition } from '../../kv/partitions.js'
 import { shardOf, shardOfRange } from '../../kv/sharding.js'
 import type { ClientContext } from './client-context.js'
@@ -48,7 +50,7 @@ export class ClientReads {
   entries(rawOptions: ScanOptions = noOptions, keysOnly?: true): AsyncIterable<KeyValue> {
     let options: ScanOptions
     try {
-      options = checkOptions(optionTable.scan, rawOptions)
+      options = checkOptions(kvShapes.scan, rawOptions)
     } catch (error) {
       return throwOnIteration(error)
     }

@@ -10,11 +10,11 @@
 import { asBuffer } from '../../base/bytes.js'
 import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import { rememberOptions } from '../../base/options/refusals.js'
+import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { setRuntimeOf } from '../../base/runtime.js'
 import { closingSignals } from '../../base/signals.js'
+import { workOf } from '../../base/store-work.js'
 import { createDeferred } from '../../base/waiting.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
@@ -53,6 +53,7 @@ import type {
   TxnOperationResult,
   TxnRequest,
   TxnResult,
+  UpdateOptions,
   Updater,
   ValueLike,
   ValueSource,
@@ -61,6 +62,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../../kv/kv.js'
+import { kvShapes } from '../../kv/option-shapes.js'
 import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
 import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
 import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
@@ -69,6 +71,7 @@ import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
 import { notShared, type OrderingBackend, orderingBackend } from '../../kv/transactions/backend.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
+import { runUpdate } from '../../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../../kv/view.js'
 import { ClientReads } from './client-reads.js'
 import { ClientWrites } from './client-writes.js'
@@ -103,7 +106,7 @@ export class KvClient implements Store, Partitioned {
     this.#joined.promise.catch(() => {})
     this.#sender = new OperationSender(options)
     const { runtime, router, limits, requestTimeoutMs } = options
-    rememberOptions(this, { requestTimeoutMs })
+    workOf(this).requestTimeoutMs = requestTimeoutMs
     setRuntimeOf(this, runtime)
     closingSignals.set(this, this.#closing.signal)
     this.#arguments = new StoreArguments(this, limits, router)
@@ -127,7 +130,16 @@ export class KvClient implements Store, Partitioned {
       shardsByGroup: (range, shards) => this.#reads.shardsByGroup(range, shards),
     })
     const turns = new Turns(runtime)
-    this.#conveniences = { kv: this, runtime, requestTimeoutMs, check, awaitWithin, turns, sharing: this.#transactions }
+    this.#conveniences = {
+      kv: this,
+      runtime,
+      requestTimeoutMs,
+      check,
+      awaitWithin,
+      turns,
+      sharing: this.#transactions,
+      inTransaction: (keys, change, update) => runUpdate(this.#transactions, keys, change, update),
+    }
   }
 
   /** @internal Whether a call of the application is pending. */
@@ -164,22 +176,22 @@ export class KvClient implements Store, Partitioned {
     return null
   }
 
-  async get(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<KeyValue | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions, key)
+  async get(key: KeyLike, rawOptions?: ReadOptions): Promise<KeyValue | undefined> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     const bytes = this.#arguments.key(key)
     return toKeyValue(bytes, await this.#reads.read(bytes, options))
   }
 
-  async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = noOptions): Promise<(KeyValue | undefined)[]> {
-    const options = checkOptions(optionTable.read, rawOptions, keys)
+  async getMany(keys: readonly KeyLike[], rawOptions?: ReadOptions): Promise<(KeyValue | undefined)[]> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     const checked = this.#arguments.keys(keys)
     // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
     const results = await Promise.all(checked.map(async (key) => this.#reads.read(key, options)))
     return results.map((result, index) => toKeyValue(checked[index]!, result))
   }
 
-  async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
-    const options = checkOptions(optionTable.put, rawOptions, key)
+  async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {
+    const options = checkOptions(kvShapes.put, rawOptions)
     const content = this.#arguments.value(value)
     const bytes = this.#arguments.key(key)
     const { version, revision } = await this.#writes.writeExpiring(CommandType.put, bytes, content, options)
@@ -196,8 +208,8 @@ export class KvClient implements Store, Partitioned {
     return new LeaseHandle(options, { runtime, owner: this, send: sendLeaseAction })
   }
 
-  async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
-    const options = checkOptions(optionTable.write, rawOptions, key)
+  async delete(key: KeyLike, rawOptions?: WriteOptions): Promise<DeleteResult> {
+    const options = checkOptions(kvShapes.write, rawOptions)
     const { revision, absent } = await this.#writes.writeKey(
       CommandType.delete,
       this.#arguments.key(key),
@@ -209,18 +221,18 @@ export class KvClient implements Store, Partitioned {
 
   async increment(
     key: KeyLike,
-    by: number | bigint = 1,
-    rawOptions: PutOptions = noOptions,
+    by?: number | bigint,
+    rawOptions?: PutOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = checkOptions(optionTable.increment, rawOptions, key)
+    const options = checkOptions(kvShapes.put, rawOptions)
     const amount = encodeInteger(incrementBy(by))
     const bytes = this.#arguments.key(key)
     const { version, revision, body } = await this.#writes.writeExpiring(CommandType.increment, bytes, amount, options)
     return { version, revision, value: BigInt(asBuffer(body!).toString('latin1')) }
   }
 
-  async txn(request: TxnRequest, rawOptions: FenceOptions & LifetimeOptions = noOptions): Promise<TxnResult> {
-    const options = checkOptions(optionTable.transaction, rawOptions, request)
+  async txn(request: TxnRequest, rawOptions?: FenceOptions & LifetimeOptions): Promise<TxnResult> {
+    const options = checkOptions(kvShapes.change, rawOptions)
     const checked = this.#arguments.txn(request, options)
     const { revision, body } = await this.#writes.transact(checked, options)
     const { succeeded, results } = readStepResults(body!, checked.transaction)
@@ -234,9 +246,9 @@ export class KvClient implements Store, Partitioned {
 
   async batch(
     operations: readonly BatchOperation[],
-    rawOptions: FenceOptions & LifetimeOptions = noOptions,
+    rawOptions?: FenceOptions & LifetimeOptions,
   ): Promise<BatchResult> {
-    const options = checkOptions(optionTable.transaction, rawOptions, operations)
+    const options = checkOptions(kvShapes.change, rawOptions)
     const checked = this.#arguments.batch(operations, options)
     if (checked === null) return { revision: 0 }
     const { revision } = await this.#writes.transact(checked, options)
@@ -246,28 +258,24 @@ export class KvClient implements Store, Partitioned {
   getOrPut(
     key: KeyLike,
     value: ValueSource,
-    options: FenceOptions & LifetimeOptions = noOptions,
+    options?: FenceOptions & LifetimeOptions,
   ): Promise<KeyValue & { readonly created: boolean }> {
     return getOrPut(this.#conveniences, key, value, options)
   }
 
-  update(
-    key: KeyLike,
-    change: Updater,
-    options: FenceOptions & LifetimeOptions = noOptions,
-  ): Promise<KeyValue | undefined> {
+  update(key: KeyLike, change: Updater, options?: UpdateOptions): Promise<KeyValue | undefined> {
     return update(this.#conveniences, key, change, options)
   }
 
   updateMany(
     keys: readonly KeyLike[],
     change: ManyUpdater,
-    options: FenceOptions & LifetimeOptions = noOptions,
+    options?: UpdateOptions,
   ): Promise<(KeyValue | undefined)[]> {
     return updateMany(this.#conveniences, keys, change, options)
   }
 
-  transaction<Result>(run: TransactionFunction<Result>, options: TransactionOptions = noOptions): Promise<Result> {
+  transaction<Result>(run: TransactionFunction<Result>, options?: TransactionOptions): Promise<Result> {
     return this.#transaction(run, options)
   }
 
@@ -280,7 +288,7 @@ export class KvClient implements Store, Partitioned {
 
   async #transaction<Result>(
     run: TransactionFunction<Result>,
-    options: TransactionOptions,
+    options: TransactionOptions | undefined,
     sharedKey?: string,
   ): Promise<Result> {
     this.#closing.signal.throwIfAborted()
@@ -301,7 +309,7 @@ export class KvClient implements Store, Partitioned {
     }
   }
 
-  snapshot(options: SnapshotOptions = noOptions): Promise<Snapshot> {
+  snapshot(options?: SnapshotOptions): Promise<Snapshot> {
     return openSnapshot(this.#transactions, options)
   }
 
@@ -309,7 +317,7 @@ export class KvClient implements Store, Partitioned {
     return this.#transactions.snapshots
   }
 
-  touch(key: KeyLike, options: FenceOptions & LifetimeOptions = noOptions): Promise<boolean> {
+  touch(key: KeyLike, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
     return touch(this.#conveniences, key, options)
   }
 
@@ -326,8 +334,8 @@ export class KvClient implements Store, Partitioned {
   }
 
   /** Like `scan`, but only over the keys of one shard. It follows the shard if it moves during the scan. */
-  scanShard(shard: number, options: ScanOptions = noOptions): AsyncIterable<KeyValue> {
-    return scanGroups(copyScanOptions(options), this.#reads.sourceOfShards([shard], options))
+  scanShard(shard: number, options?: ScanOptions): AsyncIterable<KeyValue> {
+    return scanGroups(copyScanOptions(options ?? {}), this.#reads.sourceOfShards([shard], options ?? {}))
   }
 
   [listPartitions](key?: string): Partition[] | undefined {
@@ -342,35 +350,32 @@ export class KvClient implements Store, Partitioned {
     return valuesOf(this.#reads.entries(options))
   }
 
-  async count(rawOptions: ScanOptions = noOptions): Promise<number> {
-    const options = checkOptions(optionTable.scan, rawOptions)
+  async count(rawOptions?: ScanOptions): Promise<number> {
+    const options = checkOptions(kvShapes.scan, rawOptions)
     return countGroups(options, this.#reads.scanSource(options))
   }
 
-  watch(rawOptions: WatchOptions = noOptions): Watch {
-    const options = checkOptions(optionTable.watch, rawOptions)
+  watch(rawOptions?: WatchOptions): Watch {
+    const options = checkOptions(kvShapes.watch, rawOptions)
     const { router } = this.#options
     const range = this.#arguments.watchRange(options)
     const joined = this.#sender.isPaused ? this.#joined.promise : null
     return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, joined })
   }
 
-  async ttlMs(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<number | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions, key)
+  async ttlMs(key: KeyLike, rawOptions?: ReadOptions): Promise<number | undefined> {
+    const options = checkOptions(kvShapes.read, rawOptions)
     return this.#reads.ttlMs(this.#arguments.key(key), options)
   }
 
   /** Reads a key of the meta group. The read is linearizable by default. */
-  readMeta(key: Uint8Array, options: ReadOptions = {}): Promise<ReadResult | undefined> {
-    return this.#reads.readIn(metaShard, key, options)
+  readMeta(key: Uint8Array, options?: ReadOptions): Promise<ReadResult | undefined> {
+    return this.#reads.readIn(metaShard, key, options ?? {})
   }
 
   /** Writes a key of the meta group. */
-  async writeMeta(
-    key: Uint8Array,
-    value: Uint8Array,
-    { ifVersion, ifRevision, ...options }: Omit<WriteOptions, 'fence'> = {},
-  ): Promise<WriteResult> {
+  async writeMeta(key: Uint8Array, value: Uint8Array, metaOptions?: Omit<WriteOptions, 'fence'>): Promise<WriteResult> {
+    const { ifVersion, ifRevision, ...options } = metaOptions ?? {}
     const write = { type: CommandType.put, shard: metaShard, key, value, ifVersion, ifRevision }
     const { version, revision } = await this.#writes.write(write, options)
     return { version, revision }

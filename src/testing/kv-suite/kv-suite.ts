@@ -8,7 +8,7 @@
  * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
 
-import { checkSurplus } from '../../base/surplus-arguments.js'
+import { checkSurplus } from '../../base/options/options.js'
 import type { ScanOptions } from '../../kv/kv.js'
 import { declareCalls } from './calls.js'
 import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'

@@ -7,11 +7,13 @@
  * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
  * 4. Secrets that differ only in surrounding white space or in line ends are the same secret.
  */
+
 import { constants, createHash, scryptSync } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { checkPart, partTable } from '../../base/options/options.js'
+import { checkPart } from '../../base/options/options.js'
+import { transportShapes } from '../option-shapes.js'
 import type { Identity, Rights, TransportCertificate } from '../transport.js'
 import { type CertificateSet, readCertificateSet, type TcpCertificates } from './certificate-set.js'
 import { certificateProblem } from './tls-problems.js'
@@ -28,11 +30,11 @@ export interface TcpClient {
    */
   readonly name?: string | undefined
   /** Whether the client is forbidden to write. Default: false. */
-  readonly readOnly?: boolean | undefined
+  readonly readOnly?: boolean
   /**
    * Restricts the client to the keys with this prefix. Omit it to allow all keys. An explicit undefined is rejected.
    */
-  readonly prefix?: string | Uint8Array | undefined
+  readonly prefix?: string | Uint8Array
 }
 
 /** The options for encryption, authentication and client permissions. */
@@ -43,9 +45,9 @@ export interface TcpSecurity {
    * space around a secret, such as the line end of a file, is ignored. An explicit undefined is rejected, so that an
    * unset environment variable never turns encryption off. Omit the option for plaintext connections. Default: none.
    */
-  readonly secret?: string | readonly string[] | undefined
+  readonly secret?: string | readonly string[]
   /** Encrypts and authenticates with certificates (mutual TLS) instead of a secret. Default: none. */
-  readonly tls?: TcpCertificates | undefined
+  readonly tls?: TcpCertificates
   /** The clients that have restricted permissions. Requires `secret` or `tls`. Default: none. */
   readonly clients?: readonly TcpClient[] | undefined
   /**
@@ -89,11 +91,7 @@ export function credentialsOf(
   { secret, tls, clients = [] }: TcpSecurity,
   previous: Credentials | null = null,
 ): Credentials | null {
-  for (const client of clients) {
-    checkPart(partTable.tcpClient, client, 'an entry of `clients`')
-    if ('prefix' in client && client.prefix === undefined)
-      throw new InvalidArgumentError('`prefix` in an entry of `clients` is undefined: omit it to allow all keys')
-  }
+  for (const client of clients) checkPart(transportShapes.tcpClient, client, 'an entry of `clients`')
   if (secret !== undefined && tls !== undefined)
     throw new InvalidArgumentError(
       'Expected `secret` or `tls`, got both: they are alternative ways to encrypt and authenticate',
@@ -102,15 +100,6 @@ export function credentialsOf(
   if (tls !== undefined) return new Certificates(tls, clients)
   if (clients.length > 0) throw new InvalidArgumentError('`clients` requires `secret` or `tls`')
   return null
-}
-
-/** Throws InvalidArgumentError if `secret` or `tls` is explicitly undefined, which usually means an unset variable. */
-export function rejectUndefinedCredentials(options: TcpSecurity): void {
-  for (const name of ['secret', 'tls'] as const)
-    if (name in options && options[name] === undefined)
-      throw new InvalidArgumentError(
-        `\`${name}\` is undefined: is its environment variable set? To run without encryption, omit the option`,
-      )
 }
 
 function permissionsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {

@@ -23,10 +23,12 @@ export function plainSecurity({ secret, tls, clients, insecureAllowPlain }: TcpS
 }
 
 /** Omits undefined fields, which some options reject. */
-function copyFields<Fields extends object>(fields: Fields): Fields {
+function copyFields<Fields extends object>(
+  fields: Fields,
+): { [Name in keyof Fields]: Exclude<Fields[Name], undefined> } {
   const copy = (value: unknown) => (isBytes(value) ? Uint8Array.from(value) : Array.isArray(value) ? [...value] : value)
   const entries = Object.entries(fields).filter(([, value]) => value !== undefined)
-  return Object.fromEntries(entries.map(([name, value]) => [name, copy(value)])) as Fields
+  return Object.fromEntries(entries.map(([name, value]) => [name, copy(value)])) as never
 }
 
 const counterNames = Object.keys(new TcpCounters()) as (keyof TcpCounters)[]

@@ -102,7 +102,9 @@ export class ArchiveSite {
   }
 
   async problems(encryptionKey?: ArchiveOptions['encryptionKey']): Promise<string[]> {
-    return (await verifyArchive(this.to, { encryptionKey })).flatMap(({ problems }) => problems)
+    return (await verifyArchive(this.to, encryptionKey === undefined ? {} : { encryptionKey })).flatMap(
+      ({ problems }) => problems,
+    )
   }
 }
 

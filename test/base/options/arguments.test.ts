@@ -68,7 +68,7 @@ describe('invalid arguments', () => {
         'update change': (invalid) => kv.update('key', typeof invalid === 'function' ? undefined : invalid),
         'updateMany keys': (invalid) => kv.updateMany(invalid?.length === 0 ? 7 : invalid, () => []),
         'updateMany change': (invalid) => kv.updateMany(['key'], typeof invalid === 'function' ? undefined : invalid),
-        'touch key': (invalid) => kv.touch(invalid),
+        'touch key': (invalid) => kv.touch(invalid, { ttlMs: 1000 }),
         'clear options': (invalid) => kv.clear(invalid),
         'clear bound': (invalid) => kv.clear({ prefix: invalid }),
         'view prefix': (invalid) => kv.view(invalid),

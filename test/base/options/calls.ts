@@ -3,8 +3,8 @@
 import { join } from 'node:path'
 import { Writable } from 'node:stream'
 import session from 'express-session'
+import { optionTable as table } from '../../../scripts/reference/option-table.js'
 import { isOfKind, type Kind, type Shape } from '../../../src/base/options/option-kinds.js'
-import { partTable, optionTable as table } from '../../../src/base/options/options.js'
 import * as quorate from '../../../src/index.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { createFence } from '../../../src/lock/index.js'
@@ -104,9 +104,9 @@ function storeCalls(name: 'kv' | 'view' | 'indexed', scan: Shape): Call[] {
     call('increment', table.increment, ['counter', 0, {}]),
     call('batch', table.transaction, [[{ put: '{b}1', value: '1' }, { delete: '{b}2' }], {}]),
     call('getOrPut', table.getOrPut, ['r1', 'value', {}]),
-    call('update', table.change, ['updated', () => 'value', {}]),
-    call('updateMany', table.change, [['{m}1', '{m}2'], () => ['1', '2'], {}]),
-    call('touch', table.change, ['absent', {}]),
+    call('update', table.update, ['updated', () => 'value', {}]),
+    call('updateMany', table.update, [['{m}1', '{m}2'], () => ['1', '2'], {}]),
+    call('touch', table.change, ['absent', { ttlMs: 1000 }]),
     call('clear', table.clear, [{ prefix: 'nothing', lt: 'nothing else', gt: 'nothing' }]),
     ...['keys', 'count'].map((of) => call(of, scan, [{ prefix: 'r' }])),
     ...['scan', 'values'].map((of) => call(of, name === 'kv' ? scan : table.valueScan, [{ prefix: 'r' }])),
@@ -169,7 +169,7 @@ export const calls: readonly Call[] = [
   method('view.withMultiIndex', view, undefined, ['name', nothing]),
   method('view.withUniqueMultiIndex', view, undefined, ['name', nothing]),
   method('view.withSchema', view, table.withSchema, [{ '~standard': { version: 1, validate: nothing } }, {}]),
-  method('view.destroy', (f) => f.kv.view('nothing'), table.dropIndex, [{}]),
+  method('view.destroy', (f) => f.kv.view('nothing/'), table.dropIndex, [{}]),
   method('view.buildIndexes', indexed, table.buildIndexes, [{}]),
   method('view.dropIndex', indexed, table.dropIndex, ['absent', {}]),
   method('view.parts.get', parts, table.read, [['r1'], {}]),
@@ -207,7 +207,7 @@ export const calls: readonly Call[] = [
   plain('recoverToBackup', quorate.recoverToBackup, table.survivors, (f) => [[noBackup(f)], discard(), {}]),
   plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
   plain('checkLocal', quorate.checkLocal, table.salvage, (f) => [noBackup(f), {}]),
-  plain('verifyBackup', quorate.verifyBackup, undefined, (f) => [noBackup(f)]),
+  plain('verifyBackup', quorate.verifyBackup, table.wait, (f) => [noBackup(f), {}]),
   plain('verifyArchive', quorate.verifyArchive, table.verifyArchive, (f) => [noBackup(f), {}]),
   method(
     'store.backup',
@@ -243,15 +243,15 @@ export const calls: readonly Call[] = [
 
   plain('tcp', tcp, table.tcp, [{}]),
   method('tcp.secure', () => tcp(), table.tcpSecurity, [{}]),
-  plain('a client of tcp', (client: never) => tcp({ secret, clients: [client] }), partTable.tcpClient, [
+  plain('a client of tcp', (client: never) => tcp({ secret, clients: [client] }), table.tcpClient, [
     { secret: 'y'.repeat(32) },
   ]),
   plain('new MemoryNetwork', MemoryNetwork, table.network, [{}]),
   method('network.transport', network, table.networkEndpoint, ['a', {}]),
   method('network.crash', network, table.crash, ['a', {}]),
   method('network.cut', network, table.cut, ['a', 'b', {}]),
-  method('network.setFaults', network, partTable.faults, [{}]),
-  method('network.setLink', network, partTable.faults, ['a', 'b', {}]),
+  method('network.setFaults', network, table.faults, [{}]),
+  method('network.setLink', network, table.faults, ['a', 'b', {}]),
   method('network.isolate', network, undefined, ['a']),
   method('network.partition', network, undefined, [['a'], ['b']]),
   method('network.heal', network, undefined, ['a', 'b']),
@@ -277,6 +277,9 @@ export const calls: readonly Call[] = [
   method('locks.election', locks, undefined, ['lock']),
   method('handle.put', (f) => f.handle, table.guardedPut, ['{held}/key', 'value', {}]),
   method('handle.delete', (f) => f.handle, table.guardedDelete, ['{held}/absent', {}]),
+  method('handle.release', (f) => f.locks.acquire('released', { mode: 'shared' }), table.wait, [{}]),
+  method('group.release', (f) => f.locks.acquireAll(['released'], { mode: 'shared' }), table.wait, [{}]),
+  method('election.resign', (f) => f.locks.election('election'), table.wait, [{}]),
   plain('createFence', createFence, undefined, withKv('resource')),
   method('fence.check', (f) => createFence(f.kv, 'resource'), table.wait, [7n, {}]),
 
@@ -284,11 +287,11 @@ export const calls: readonly Call[] = [
     { job: 'word-count', engine: 'inline', input, output: quorate.toArray() },
   ]),
   method('store.job', (f) => f.store, undefined, ['no id']),
+  method('job.result', (f) => f.finishedJob, table.wait, [{}]),
+  method('job.cancel', (f) => f.finishedJob, table.wait, ['reason', {}]),
   method('store.jobs', (f) => f.store, table.jobs, [{}]),
-  plain('defineJob', quorate.defineJob, partTable.definition, [{ name: 'job', map: nothing, reduce: nothing }]),
-  plain('defineJoin', quorate.defineJoin, partTable.join, [
-    { name: 'j', left: nothing, right: nothing, join: nothing },
-  ]),
+  plain('defineJob', quorate.defineJob, table.definition, [{ name: 'job', map: nothing, reduce: nothing }]),
+  plain('defineJoin', quorate.defineJoin, table.join, [{ name: 'j', left: nothing, right: nothing, join: nothing }]),
   plain('fromFiles', quorate.fromFiles, table.fromFiles, [['file'], {}]),
   plain('fromItems', quorate.fromItems, undefined, [['item']]),
   plain('fromJob', quorate.fromJob, table.fromJob, [{ job: 'job', input }]),

@@ -1,11 +1,15 @@
 /** Tests that an option which a call accepts takes effect, and that invalid arguments leave nothing behind. */
 import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { expect } from 'chai'
 import type { Shape } from '../../../src/base/options/option-kinds.js'
+import { keepProcessAlive } from '../../../src/base/runtime.js'
+import { createDeferred } from '../../../src/base/waiting.js'
 import {
   createLocks,
   InvalidArgumentError,
   type KV,
+  open,
   openLocal,
   openNode,
   openOutput,
@@ -13,6 +17,7 @@ import {
   type Store,
 } from '../../../src/index.js'
 import { type CoordinatorTiming, defaultJobTiming, type JobTiming } from '../../../src/mapreduce/index.js'
+import { openWithin } from '../../../src/node/lifecycle.js'
 import { Queue } from '../../../src/queue/index.js'
 import { ModelKV, SimulatedRuntime } from '../../../src/testing/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
@@ -40,17 +45,43 @@ describe('an option that a call accepts', () => {
 
   it('`signal` aborts every call that waits', async () => {
     const signal = AbortSignal.abort(new Error('the reason'))
-    const tested = callsWith('signal', /clear|(?:kv|view)\.watch|revoke|work|mapReduce|addGroup|shutdown/)
+    const tested = callsWith(
+      'signal',
+      /clear|(?:kv|view)\.watch|revoke|work|mapReduce|addGroup|shutdown|^open(Node|Local)?$/,
+    )
     expect(
       await exceptions(tested, { signal }, (error) => error === signal.reason || error?.name === 'AbortError'),
     ).to.deep.equal([])
   })
 
   it('`timeoutMs` is checked by every call that waits', async () => {
-    const tested = callsWith('timeoutMs', /clear|revoke|addGroup/)
+    const tested = callsWith('timeoutMs', /clear|revoke|addGroup|^open(Node|Local)?$/)
     const isExpected = (error?: Error) => /timeoutMs/.test(error?.message ?? '')
     for (const timeoutMs of [-1, Number.NaN])
       expect(await exceptions(tested, { timeoutMs }, isExpected)).to.deep.equal([])
+  })
+
+  it('`signal` and `timeoutMs` end the opening of a store', async () => {
+    const location = join(fixture().scratch, 'held')
+    const member = () => ({ id: 'a', bootstrap: true, transport: new MemoryNetwork().transport('a') })
+    const signal = AbortSignal.abort(new Error('the reason'))
+    for (const opening of [
+      openLocal({ location, signal }),
+      open({ location, signal, env: {} }),
+      openNode({ ...member(), location, signal }),
+    ].map((promise) => failureOf(() => promise)))
+      expect(await opening).to.equal(signal.reason)
+    expect(existsSync(location)).to.equal(false)
+  })
+
+  it('`timeoutMs` closes a store that opens too late', async () => {
+    const [opened, closed] = [createDeferred<{ close(): Promise<void> }>(), createDeferred()]
+    const cancel = keepProcessAlive()
+    expect(await failureOf(() => openWithin({ timeoutMs: 1 }, () => opened.promise).finally(cancel))).to.include({
+      code: 'TIMEOUT',
+    })
+    opened.resolve({ close: async () => closed.resolve() })
+    await closed.promise
   })
 
   it('`consistency` and `onPosition` reach every read', async () => {

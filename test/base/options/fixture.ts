@@ -28,7 +28,8 @@ async function openFixture(local: Partial<LocalOptions>) {
   for (const key of ['r1', 'r2', 'r3']) await Promise.all([kv.put(key, key), view.put(key, key), db.put(key, key)])
   for (const key of ['r1', 'r2', 'r3']) await Promise.all([parts.put([key], key), indexed.put(key, key)])
   const job = { job: 'word-count', engine: 'inline', input: fromItems(['a b b c c c']) } as const
-  await store.mapReduce({ ...job, output: toKv({ prefix: 'counts/' }) }).result()
+  const finishedJob = store.mapReduce({ ...job, output: toKv({ prefix: 'counts/' }) })
+  await finishedJob.result()
   const output = await openOutput<number>(kv, 'counts/')
   const written = kv.view('{written}/')
   const { jobId: writer } = await store.mapReduce({ ...job, output: toKv(written, { mode: 'merge' }) }).result()
@@ -59,6 +60,7 @@ async function openFixture(local: Partial<LocalOptions>) {
     db,
     queue,
     output,
+    finishedJob,
     written,
     writer,
     handle,

@@ -3,11 +3,14 @@
  * are accepted.
  */
 import { expect } from 'chai'
+import { optionTable } from '../../../scripts/reference/option-table.js'
 import { likelyName } from '../../../src/base/options/messages.js'
-import { checkOptions, optionTable } from '../../../src/base/options/options.js'
+import { checkOptions } from '../../../src/base/options/options.js'
 import { InvalidArgumentError, type PutOptions, type WaitOptions } from '../../../src/index.js'
 import { calls, isLevelCall, runWith, valuesOf } from './calls.js'
 import { failureOf, useFixture } from './fixture.js'
+
+const allNames = [...new Set(Object.values(optionTable).flatMap((shape) => Object.keys(shape)))]
 
 describe('options', () => {
   const fixture = useFixture()
@@ -21,6 +24,15 @@ describe('options', () => {
       const error = await failureWith((options) => ({ ...options, neverHeardOf: 1 }))
       expect(error, String(error)).to.be.instanceOf(InvalidArgumentError)
       expect(error!.message).to.include('`neverHeardOf`')
+    })
+
+    it(`${name} rejects every option of another call, even if it is undefined`, async () => {
+      const accepted: string[] = []
+      for (const option of allNames.filter((each) => !(each in shape))) {
+        const error = await failureWith((options) => ({ ...options, [option]: undefined }))
+        if (!error?.message.includes(`Unknown option \`${option}\``)) accepted.push(`${option}: ${error}`)
+      }
+      expect(accepted).to.deep.equal([])
     })
 
     it(`${name} accepts each of its options, and rejects values of the wrong type`, async () => {
@@ -81,20 +93,24 @@ describe('options', () => {
     expect(await view.count({ prefix: 'r' })).to.equal(3)
   })
 
-  it('lets several calls share one object, and treats undefined as omitted', async () => {
-    const shared = {
-      timeoutMs: 5000,
-      consistency: 'lease',
-      ttlMs: 60_000,
-      reverse: true,
-      label: 'somebody',
-      nothing: undefined,
-    } as const
+  it('refuses the scope of a lock as options, and points to its guard', async () => {
     const { kv, locks } = fixture()
-    await kv.put('shared', 'value', shared)
-    expect((await kv.get('shared', shared))?.version).to.equal(1)
-    expect(await kv.ttlMs('shared', shared)).to.be.within(1, 60_000)
-    await locks.lock('shared').run((scope) => kv.get('shared', scope), shared)
+    await locks.lock('{scope}').run(async (scope) => {
+      expect(await failureOf(() => kv.put('{scope}a', 'b', scope))).to.be.instanceOf(InvalidArgumentError)
+      const { guard } = scope
+      expect((await failureOf(() => kv.put('{scope}a', 'b', { guard } as object)))?.message).to.include('`fence`?')
+    })
+    expect(await kv.get('{scope}a')).to.equal(undefined)
+  })
+
+  it('refuses a getter that returns an undefined condition', async () => {
+    class Computed {
+      get ifVersion() {
+        return undefined as never
+      }
+    }
+    const error = await failureOf(() => fixture().kv.put('getter', 'value', new Computed()))
+    expect(error?.message).to.include('`ifVersion` is undefined')
   })
 
   it('reads inherited options and getters, and objects that are frozen or have no prototype', async () => {
@@ -124,15 +140,14 @@ describe('options', () => {
     expect(limited).to.have.length(1)
   })
 
-  it('accepts the extra fields of an entry in operations, conditions and fences', async () => {
+  it('accepts an entry as a condition or a fence, but not in an operation, which would ignore its version', async () => {
     const { kv } = fixture()
     await kv.put('{data}a', 'value')
     const entry = (await kv.get('{data}a'))!
-    await kv.batch([{ ...entry, put: '{data}b' }])
-    expect((await kv.txn({ if: [entry], then: [{ ...entry, put: '{data}c' }] }, { fence: entry })).succeeded).to.equal(
+    expect((await kv.txn({ if: [entry], then: [{ put: '{data}c', value: '' }] }, { fence: entry })).succeeded).to.equal(
       true,
     )
-    for (const invalid of [{ ttl: 5 }, { ifVersion: 5 }, { fence: entry }])
+    for (const invalid of [{ ttl: 5 }, { ifVersion: 5 }, { fence: entry }, entry])
       expect(
         await failureOf(() => kv.batch([{ put: '{data}a', value: 'other', ...invalid }])),
         JSON.stringify(invalid),

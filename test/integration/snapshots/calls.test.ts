@@ -91,7 +91,7 @@ describe('a snapshot', () => {
         for (const ttlMs of before.slice(0, 2)) expect(ttlMs).to.be.within(500_000, 600_000)
         expect(before.slice(2)).to.deep.equal([Number.POSITIVE_INFINITY, undefined])
         const later = await kv.snapshot()
-        await Promise.all([lease.revoke(), writer.touch(`${prefix}timed`)])
+        await Promise.all([lease.revoke(), writer.touch(`${prefix}timed`, { ttlMs: Number.POSITIVE_INFINITY })])
         await later.close()
         expect(await read()).to.deep.equal(before)
       })

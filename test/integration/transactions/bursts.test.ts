@@ -48,7 +48,7 @@ describe('a burst on one key', () => {
     ],
     update: [5, (kv, work) => kv.update('hot', (entry) => work().then(() => next(entry)))],
     updateMany: [5, (kv, work) => kv.updateMany(['hot'], (entries) => work().then(() => entries.map(next)))],
-    touch: [5, (kv) => kv.touch('hot')],
+    touch: [5, (kv) => kv.touch('hot', { ttlMs: Number.POSITIVE_INFINITY })],
   }
   for (const [name, [limit, call]] of Object.entries(calls))
     it(`takes a few operations for each ${name}, which runs in its caller's context`, () =>

@@ -5,14 +5,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { forgetWarnings } from '../../../src/base/warn-once.js'
 import { openLocal, type Store, type Transaction } from '../../../src/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
 import { sized } from '../../support/thorough.js'
-import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, gate, text } from './support.js'
 
 const limits = { maxBatchOperations: 400, maxBatchBytes: 100_000 }
@@ -358,21 +356,23 @@ describe('transaction', () => {
         expect(await stored()).to.deep.equal([])
       })
 
-      it('commits with a warning if no write had to wait for such a read', async () => {
-        const afterCachedRead = (tx: Transaction) => tx.get(`${p}cached`).then(() => tx.put(`${p}stock`, ''))
-        for (const read of [...leftReads, afterCachedRead]) {
-          forgetWarnings()
-          await withWarnings('QUORATE_READ_NOT_AWAITED', async (warnings) => {
-            await kv.transaction(async (tx) => {
-              await tx.get(`${p}cached`)
-              return [tx.put(`${p}order`, `${read}`), read(tx)]
-            })
-            expect(text((await kv.get(`${p}order`))!.value)).to.equal(`${read}`)
-            await new Promise(process.nextTick)
-            expect(warnings).to.have.length(1)
+      it('writes nothing if any read is pending when its function returns, because a check may follow it', async () => {
+        for (const read of [...leftReads, (tx: Transaction) => tx.get(`${p}cached`)]) {
+          const call = kv.transaction(async (tx) => {
+            await tx.get(`${p}cached`)
+            return [tx.put(`${p}order`, ''), read(tx)]
           })
+          expect((await failureOf(call)).code, `${read}`).to.equal('READ_NOT_AWAITED')
         }
-        expect(await stored()).to.include('stock=')
+        expect(await stored()).to.deep.equal([])
+      })
+
+      it('refuses a generator as its function, and as the result of that', async () => {
+        function* write(tx: Transaction) {
+          yield tx.put(`${p}order`, '')
+        }
+        for (const run of [write, (tx: Transaction) => write(tx)])
+          expect((await failureOf(kv.transaction(run))).message).to.include('generator')
       })
 
       it('allows a read that is left behind if nothing is written, and a scan that is left between entries', async () => {
@@ -460,7 +460,12 @@ describe('transaction', () => {
         })
         await hasTurn.opened
         // A reservation that held these back would let the transaction win without a third run.
-        await Promise.all([kv.increment(key), kv.get(key), kv.touch(key), kv.count({ prefix: p })])
+        await Promise.all([
+          kv.increment(key),
+          kv.get(key),
+          kv.touch(key, { ttlMs: Number.POSITIVE_INFINITY }),
+          kv.count({ prefix: p }),
+        ])
         proceed.open()
         await slow
         expect([runs, text((await kv.get(key))!.value)]).to.deep.equal([3, '3'])

@@ -293,7 +293,7 @@ describe('indexes', () => {
       simulate(async ({ kv, runtime }) => {
         const users = usersOf(kv, 'users/')
         for (const key of 'abc') await users.put(key, { email: key, city: 'Rome' }, { ttlMs: 100_000 })
-        await users.touch('c')
+        await users.touch('c', { ttlMs: Number.POSITIVE_INFINITY })
         await runtime.sleep(99_000)
         expect(await users.indexes.city.count()).to.equal(3)
         await runtime.sleep(2000)

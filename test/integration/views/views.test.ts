@@ -1,12 +1,12 @@
 /** Tests views within transactions, views with keys of several parts, and paging. */
+import { isDeepStrictEqual } from 'node:util'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import type { Page, PageOptions, TransactionView, View } from '../../../src/index.js'
+import { type KeyPart, type Page, type PageOptions, type TransactionView, toKv, type View } from '../../../src/index.js'
 import { encodeParts } from '../../../src/kv/views/key-parts.js'
 import { QuorateLevel } from '../../../src/level/index.js'
-import { ModelKV } from '../../../src/testing/index.js'
+import { ModelKV, openMemory } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
-import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, useStores } from './support.js'
 
 describe('views', () => {
@@ -23,31 +23,102 @@ describe('views', () => {
     const store = { clear: (range: object) => kv.clear({ gte: prefix, ...range }) }
     const targets: { clear(range: object): Promise<unknown> }[] = [plain, indexed, parts, sublevel, level, store]
     for (const target of targets)
-      for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'key', 'keys'])
-        for (const shared of [{}, { label: 'an option of another call' }])
-          expect((await failureOf(target.clear({ [name]: undefined, ...shared }))).message).to.include(
-            `\`${name}\` is `,
+      for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit', 'key', 'keys'])
+        for (const others of [{}, { gte: prefix, lte: 'z' }])
+          expect((await failureOf(target.clear({ ...others, [name]: undefined }))).message).to.match(
+            new RegExp(`\`${name}\` is undefined|Unknown option \`${name}\``),
           )
+    for (const view of [plain, indexed, parts])
+      expect((await failureOf(view.clear(undefined as never))).message).to.include('range of clear() is undefined')
     for (const [at, target] of targets.slice(0, 4).entries()) {
-      await target.clear({ signal: undefined, reverse: undefined, limit: undefined })
+      await target.clear({ signal: undefined, reverse: undefined })
       expect(await kv.count({ prefix })).to.equal(3 - at)
     }
   })
 
-  it('clear a range with an undefined limit, or with a warning if it has an open end', () =>
-    withWarnings('QUORATE_OPTION', async (warnings) => {
-      const { local: kv, prefix } = stores
-      const view = kv.view(prefix)
-      for (const key of 'abcd') await view.put(key, 1)
-      expect(await kv.clear({ prefix: `${prefix}a`, limit: undefined })).to.equal(1)
-      expect(warnings).to.deep.equal([])
-      expect((await failureOf(kv.clear({ prefix, lt: undefined }))).code).to.equal('INVALID_ARGUMENT')
-      expect((await failureOf(view.clear({ gte: '', lt: undefined }))).code).to.equal('INVALID_ARGUMENT')
-      expect(await view.clear({ gte: undefined, lt: 'c' })).to.equal(1)
-      expect(await kv.clear({ prefix: `${prefix}c`, gte: undefined, lt: undefined })).to.equal(1)
-      expect(await kv.clear({ prefix: undefined, gte: prefix, lt: `${prefix}z` })).to.equal(1)
-      expect(warnings).to.have.length(2)
-    }))
+  it('refuse to be deleted as a whole if their prefix may be the start of another name', async () => {
+    const { local: kv, prefix } = stores
+    for (const name of ['tenant1', 'tenanté', 'tenante\u0301', '租户']) {
+      const view = kv.view(prefix + name)
+      await kv.view(`${view.prefix}0`).put('a', 1)
+      for (const remove of [
+        () => view.clear(),
+        () => view.clear({ limit: 5 }),
+        () => view.destroy(),
+        () => view.withKeyParts().clear(),
+      ])
+        expect((await failureOf(remove())).message).to.include('`kv.clear(')
+      expect(() => toKv(view, { mode: 'replace' })).to.throw('`kv.clear(')
+      expect(await view.clear({ prefix: '' })).to.equal(1)
+    }
+    for (const name of ['tenant1/', 'tenant1:', '{tenant1}']) {
+      await kv.view(prefix + name).put('a', 1)
+      expect(await kv.view(prefix + name).clear()).to.equal(1)
+    }
+  })
+
+  it('clear a range exactly if it covers no part of another type than that part of a bound', async () => {
+    const part = fc.constantFrom<KeyPart>('a', 'b|', 1, 2, 1n, true, new Date(1), new Date(2), Buffer.from('a'))
+    const parts = fc.array(part, { minLength: 1, maxLength: 2 }) as fc.Arbitrary<[KeyPart]>
+    const typeOf = (each: unknown) => Object.prototype.toString.call(each)
+    const outcomes = new Set<boolean>()
+    const bounds = fc.dictionary(fc.constantFrom('gt', 'gte', 'lt', 'lte'), parts, { minKeys: 1, maxKeys: 2 })
+    await fc.assert(
+      fc.asyncProperty(fc.array(parts, { maxLength: 3 }), bounds, async (keys, range) => {
+        await using store = await openMemory()
+        const view = store.kv.view('events/').withKeyParts()
+        for (const key of keys) await view.put(key, 1)
+        const [total, covered] = [await view.count(), await collect(view.keys(range))]
+        const isMixed = Object.values(range).some((bound) =>
+          covered.some((key) => {
+            const at = bound.findIndex((each, index) => !isDeepStrictEqual(each, key[index]))
+            return at >= 0 && at < key.length && typeOf(key[at]) !== typeOf(bound[at])
+          }),
+        )
+        outcomes.add(isMixed)
+        if (isMixed) expect((await failureOf(view.clear(range))).message).to.include('nothing was deleted')
+        else await view.clear(range)
+        expect(await view.count()).to.equal(isMixed ? total : total - covered.length)
+      }),
+      { numRuns: 300 },
+    )
+    expect(outcomes.size).to.equal(2)
+  })
+
+  it('refuse a value that would be read back as another', async () => {
+    const { local: kv, prefix } = stores
+    const view = kv.view(`{${prefix}}`)
+    const lossy = [
+      new Set([1]),
+      new Map(),
+      Number.NaN,
+      Number.POSITIVE_INFINITY,
+      Promise.resolve(),
+      () => {},
+      new Date(Number.NaN),
+      new Error(),
+      /a/,
+      new Uint8Array(1),
+    ]
+    for (const part of lossy) {
+      const value = { list: [part] }
+      for (const write of [
+        () => view.put('a', value),
+        () => view.getOrPut('a', value),
+        () => view.update('a', () => value),
+        () => view.batch([{ put: 'a', value }]),
+        () => view.transaction((within) => within.put('a', value)),
+      ])
+        expect(await failureOf(write()))
+          .to.include({ code: 'INVALID_VALUE' })
+          .and.to.have.property('message')
+          .that.includes('value.list[0]')
+    }
+    expect((await failureOf(kv.view(view.prefix, 'text').put('a', '\ud800'))).message).to.include('surrogate')
+    expect(await view.count()).to.equal(0)
+    await view.put('a', { at: new Date(0), unset: undefined, id: { toJSON: () => 7 } })
+    expect((await view.get('a'))?.value).to.deep.equal({ at: '1970-01-01T00:00:00.000Z', id: 7 })
+  })
 
   it('keep the cursor of a watch before an event that they cannot decode, and before the rest of its batch', async () => {
     const { kv, prefix } = stores

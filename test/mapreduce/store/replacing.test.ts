@@ -389,10 +389,10 @@ describe('a job over orders', () => {
     expect((await write(2, 'code 2')).warnings).to.deep.equal([])
     for (const source of [view, view.indexes.code])
       expect((await collect(source.scan())).map(({ key }) => key.join())).to.deep.equal(['1,bob', '2,ada', '3,bob'])
-    expect(() => toKv(view, { ...replace, prefix: undefined })).to.throw('is undefined')
+    expect(() => toKv(view, { ...replace, prefix: undefined as never })).to.throw('is undefined')
     expect(() => toKv(view, { ...replace, gte: [2], lt: [1] })).to.throw('empty')
-    expect(() => toKv(view, { ...replace, gte: [2], lt: undefined })).to.throw('is undefined')
-    expect(() => Reflect.apply(toKv, null, [view, replace, { prefix: [2] }])).to.throw('beside the mode')
+    expect(() => toKv(view, { ...replace, gte: [2], lt: undefined as never })).to.throw('is undefined')
+    expect(() => Reflect.apply(toKv, null, [view, replace, { prefix: [2] }])).to.throw('in argument 3')
     expect(() => toKv(view, { mode: 'merge', prefix: [2] })).to.throw('replace')
   })
 

@@ -95,7 +95,18 @@ export const storeTrials: Trials = {
   'kv.increment': ofStores('increment'),
   'kv.delete': ofStores('delete'),
   'kv.getOrPut': { run: (options, f) => f.kv.getOrPut(newName(), 'value', options) },
-  'kv.update, updateMany and touch': ofStores('update|updateMany|touch'),
+  'kv.update and updateMany': {
+    async run(options, { kv, indexed }) {
+      for (const owner of [kv.view<string>('{updated}/'), indexed]) {
+        await owner.update(newName(), newName, options)
+        await owner.updateMany([newName()], () => [newName()], options)
+      }
+    },
+  },
+  'kv.touch': {
+    run: (options, { kv }) =>
+      kv.touch('absent', options.lease ? options : { ...options, ttlMs: options.ttlMs ?? minuteMs }),
+  },
   'kv.scan, keys, values and count': listed('kv.(scan|keys|values|count)'),
   'kv.clear': ofStores('clear'),
   'kv.watch': watching((f) => f.kv, { key: ['q'] }),

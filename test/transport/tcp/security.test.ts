@@ -103,7 +103,7 @@ describe('tcp: authentication', () => {
             .to.throw(InvalidArgumentError, /secret/)
             .with.property('message')
             .that.does.not.include(short)
-      expect(() => tcp({ tls: undefined })).to.throw(InvalidArgumentError, /`tls` is undefined/)
+      expect(() => tcp({ tls: undefined as never })).to.throw(InvalidArgumentError, /`tls` is undefined/)
       expect(() => tcp({ clients: [{ secret: guestSecret }] })).to.throw(
         InvalidArgumentError,
         /requires `secret` or `tls`/,
@@ -285,7 +285,7 @@ describe('tcp: authentication', () => {
     })
 
     it('does not gain access to all keys through an undefined prefix', () => {
-      const unset = [{ secret: guestSecret, prefix: undefined }]
+      const unset = [{ secret: guestSecret, prefix: undefined as never }]
       expect(() => tcp({ secret: oldSecret, clients: unset })).to.throw(InvalidArgumentError, /`prefix`.*undefined/)
     })
 

@@ -4,14 +4,15 @@
  * Invariant: every read, and every step of an iteration, checks the age. No timer is involved, so a read is refused
  * even if it is the first code that runs after a pause of the process.
  */
+
 import { inspect } from 'node:util'
 import { detached } from '../../../base/detached.js'
 import { InvalidArgumentError, messageOf, UnavailableError } from '../../../base/errors.js'
-import { callback } from '../../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../../../base/options/options.js'
-import { rememberedOptions } from '../../../base/options/refusals.js'
+import { callback, waitShape } from '../../../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkTimeout } from '../../../base/options/options.js'
 import { publicMethods } from '../../../base/public-calls.js'
 import { runtimeOf } from '../../../base/runtime.js'
+import { workOf } from '../../../base/store-work.js'
 import { type AwaitWithin, createAwaitWithin } from '../../calls/kv-conveniences.js'
 import type { ExtendedKV } from '../../extended-kv.js'
 import type { WaitOptions } from '../../kv.js'
@@ -137,7 +138,7 @@ class ViewMirror<Value, Key> extends MirrorReads<Value, Key> implements Mirror<V
   constructor(feed: MirrorFeed<Value, Key>, options: FeedOptions<Value, Key>) {
     super(feed, options)
     this.#feed = feed
-    const requestTimeoutMs = rememberedOptions(options.kv).requestTimeoutMs as number
+    const { requestTimeoutMs } = workOf(options.kv)
     this.#awaitWithin = createAwaitWithin(runtimeOf(options.kv), requestTimeoutMs, feed.signal)
   }
 
@@ -149,8 +150,8 @@ class ViewMirror<Value, Key> extends MirrorReads<Value, Key> implements Mirror<V
     return this.#feed.entries.bytes
   }
 
-  async sync(rawOptions: WaitOptions = noOptions): Promise<void> {
-    const options = checkOptions(optionTable.sync, rawOptions)
+  async sync(rawOptions?: WaitOptions): Promise<void> {
+    const options = checkOptions(waitShape, rawOptions)
     checkTimeout('timeoutMs', options.timeoutMs ?? 0)
     const { signal, freshness } = this.#feed
     signal.throwIfAborted()

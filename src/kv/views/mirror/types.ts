@@ -8,7 +8,7 @@ import type { UnreadableOptions, ViewRange } from '../types.js'
  */
 export interface MirrorOptions<Key = string> extends ViewRange<Key>, WaitOptions {
   /** Mirrors only this key, which is relative to the view's prefix. */
-  readonly key?: Key | undefined
+  readonly key?: Key
   /** Reads throw while the copy's age exceeds this, in milliseconds: at least 10, or Infinity. Default: 5000. */
   readonly maxStaleMs?: number | undefined
   /** The limit for the stored size of the keys and values, plus 100 bytes for each entry. Default: 64 MiB. */

@@ -13,7 +13,7 @@ import { Turns } from '../../../kv/calls/turns.js'
 import type { KeyLike } from '../../../kv/kv.js'
 import type { Limits } from '../../../kv/limits.js'
 import type { CallOptions, Coordinator, Remaining, TransactionBackend } from '../../../kv/transactions/backend.js'
-import { runSharedUpdate } from '../../../kv/transactions/run-transaction.js'
+import { runSharedUpdate } from '../../../kv/transactions/run-update.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
@@ -26,7 +26,7 @@ import { Resolver } from './resolver.js'
 import { TwoPhaseCommit } from './two-phase-commit.js'
 
 export interface ClusterTransactionsOptions extends ClientContext {
-  readonly owner: object
+  readonly owner: TransactionBackend['owner']
   readonly sender: OperationSender
   readonly requestTimeoutMs: number
   readonly awaitWithin: AwaitWithin
@@ -34,7 +34,7 @@ export interface ClusterTransactionsOptions extends ClientContext {
 }
 
 export class ClusterTransactions implements TransactionBackend, UpdateSharing {
-  readonly owner: object
+  readonly owner: TransactionBackend['owner']
   readonly runtime: Runtime
   readonly limits: Limits
   readonly requestTimeoutMs: number

@@ -39,11 +39,12 @@ export class Round {
   }
 
   /** Shows a call's writes to the later calls. A key that nobody has read is assumed to be new. */
-  add({ writes }: Footprint): void {
-    for (const { name, value } of writes) {
+  add({ writes }: AttemptFootprint): void {
+    for (const { name, value, expiry, leftMs } of writes) {
       const version = (this.states.get(name)?.entry?.version ?? 0) + 1
       const entry = value === null ? undefined : { key: fromLatin1(name), value, version, revision: 0 }
-      this.states.set(name, { entry, group: 0, index: ++this.#predictions, isPredicted: true })
+      const isPermanent = expiry === undefined || leftMs === Number.POSITIVE_INFINITY
+      this.states.set(name, { entry, group: 0, index: ++this.#predictions, isPredicted: true, isPermanent })
     }
   }
 }

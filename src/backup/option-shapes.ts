@@ -1,0 +1,43 @@
+/** The options of backups, archives and restores. */
+import {
+  anything,
+  callback,
+  defined,
+  nested,
+  number,
+  required,
+  shape,
+  string,
+  time,
+  waitShape,
+} from '../base/options/option-kinds.js'
+import { s3 } from '../objects/option-shapes.js'
+
+const archiveAccess = {
+  // The key is checked where it is used, because the message about a wrong kind repeats the value.
+  encryptionKey: defined(anything, 'pass the key, or leave the option out for an archive that is not encrypted'),
+  s3: nested(s3),
+}
+const restoreTime = {
+  ...time,
+  expected: 'a Date, a number or a string',
+  accepts: (value: unknown) => typeof value === 'string' || time.accepts(value),
+}
+const restoreSource = shape({ from: required(string), at: restoreTime, cluster: string, ...archiveAccess })
+
+export const archive = {
+  ...nested(shape({ to: required(string), retentionMs: number, intervalMs: number, ...archiveAccess })),
+  expected: "an object, such as { to: 's3://backups/shop' }",
+}
+export const restoreFrom = {
+  ...nested(restoreSource),
+  type: 'string',
+  expected: 'a string, or an object with `from`',
+} as const
+
+export const backupShapes = {
+  backup: shape({ ...waitShape, onProgress: callback }),
+  verifyArchive: shape({ ...waitShape, cluster: string, ...archiveAccess }),
+  salvage: shape({ ...waitShape, onProgress: callback, onFinding: callback }),
+  restoreSource,
+}

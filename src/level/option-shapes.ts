@@ -1,0 +1,73 @@
+/**
+ * The options of the abstract-level interface. Other packages add their own options there, so an unknown name passes,
+ * unless it resembles one of ours or asks for something that the call would not do.
+ */
+
+import { likelyName } from '../base/options/messages.js'
+import { anything, boolean, bytes, defined, number, shape, string } from '../base/options/option-kinds.js'
+import { type IsForeign, type ShapeOf, takeOptions } from '../base/options/options.js'
+import { conditions, expiry, fence, fenced, kvShapes, narrowing, read } from '../kv/option-shapes.js'
+
+const encodings = shape({ keyEncoding: anything, valueEncoding: anything })
+const bound = narrowing(anything)
+
+export const levelShapes = {
+  level: shape({
+    ...encodings,
+    prefix: defined(bytes),
+    spread: boolean,
+    crossShardBatch: string,
+    consistency: string,
+    timeoutMs: number,
+    waitFor: string,
+    fence,
+  }),
+  levelOpen: shape({ passive: anything }),
+  sublevel: shape({ ...encodings, separator: anything }),
+  levelRead: read,
+  levelPut: kvShapes.put,
+  levelDelete: kvShapes.write,
+  levelIterator: shape({
+    ...read,
+    gt: anything,
+    gte: anything,
+    lt: anything,
+    lte: anything,
+    reverse: anything,
+    limit: anything,
+    keys: anything,
+    values: anything,
+  }),
+  levelClear: shape({ ...fenced, gt: bound, gte: bound, lt: bound, lte: bound, reverse: anything, limit: bound }),
+  /** Its key and value can have any type. */
+  levelOperation: shape({
+    ...encodings,
+    type: string,
+    key: anything,
+    value: anything,
+    sublevel: anything,
+    ...expiry,
+    ...conditions,
+    fence,
+  }),
+}
+
+/** The options that select, guard or expire keys in some call of the store. */
+const storeOptions = new Set(['prefix', 'key', 'keys', 'fence', 'guard', ...Object.keys({ ...conditions, ...expiry })])
+
+/** The options of abstract-level that the database supports only with one value. */
+const onlyValues = new Map<string, unknown>([
+  ['createIfMissing', true],
+  ['errorIfExists', false],
+  ['snapshot', null],
+])
+
+export const isOfOtherPackage: IsForeign = (name, value, known) => {
+  if (onlyValues.has(name)) return value === undefined || value === onlyValues.get(name)
+  return !storeOptions.has(name) && likelyName(name, Object.keys(known)) === undefined
+}
+
+/** Returns the options of the shape. Throws InvalidArgumentError. */
+export function pickOptions<Options extends object>(known: ShapeOf<Options>, options: object): Options {
+  return takeOptions(known, options as Options, isOfOtherPackage)
+}

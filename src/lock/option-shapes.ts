@@ -1,0 +1,21 @@
+/** The options of the calls of locks. */
+import { defined, nested, number, runtime, shape, signal, string, waitShape } from '../base/options/option-kinds.js'
+import { conditions, expiry } from '../kv/option-shapes.js'
+
+export const lockSettings = shape({
+  prefix: defined(string),
+  ttlMs: number,
+  session: nested(shape({ ttlMs: number, lockDelayMs: number })),
+  label: string,
+})
+const acquire = shape({ ...waitShape, label: string, ttlMs: number, mode: string })
+
+export const lockShapes = {
+  locks: shape({ ...lockSettings, runtime }),
+  acquire,
+  run: shape({ ...acquire, onLost: string }),
+  guardedPut: shape({ ...waitShape, ...conditions, ...expiry }),
+  guardedDelete: shape({ ...waitShape, ...conditions }),
+  listLocks: shape({ ...waitShape, prefix: defined(string) }),
+  watchLock: shape({ signal }),
+}
