@@ -6,7 +6,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { roleOf } from '../../src/environment/roles.js'
-import { InvalidArgumentError, Node, open, openLocal } from '../../src/index.js'
+import { InvalidArgumentError, type LocalStore, Node, open, openLocal } from '../../src/index.js'
 import { statusFetchHandler } from '../../src/status/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { shell, start } from '../command/support.js'
@@ -163,7 +163,7 @@ describe('open', () => {
     await using snapshot = await store.kv.snapshot()
     await store.kv.put('a', '')
     expect(await failureOf(snapshot.get('a'))).to.include({ code: 'SNAPSHOT_LOST' })
-    store.fail(new Error('the disk broke'))
+    ;(store as LocalStore).fail(new Error('the disk broke'))
     expect(lines.join()).to.include('the disk broke')
   })
 

@@ -151,6 +151,8 @@ export class ReadService {
     const writer = new Writer(bytes + found.length * 24 + 8).varint(found.length)
     for (const record of found) writeRecord(writer, record)
     writer.varint(appliedIndex)
+    if (head.asksExpiry)
+      for (const record of found) if (record !== undefined) writer.u8(Number(record.expiry === undefined))
     return { appliedIndex, body: writer.view(), owners }
   }
 

@@ -52,6 +52,11 @@ export interface ConvenienceOptions {
   /** The queue of contending updates. Without it, they retry at once. */
   readonly turns?: Turns | undefined
   readonly sharing?: UpdateSharing | undefined
+  /** Like `kv.get`, but may also tell that the key is permanent, which saves a request for its time to live. */
+  readonly readState?: (
+    key: KeyLike,
+    options: WaitOptions,
+  ) => Promise<{ readonly entry: KeyValue | undefined; readonly isPermanent?: boolean | undefined }>
   /** Runs an update as a transaction. Without it, `keepExpiry` is refused. */
   readonly inTransaction?: (keys: readonly KeyLike[], change: Change, options: UpdateOptions) => Promise<Entries>
 }
@@ -256,14 +261,20 @@ export async function update(
   context.check?.({ then: [{ put: keyCopy, value: '', ...expiry }] }, options)
   const change = changeOfOne(updater)
   if (checked.keepExpiry) return (await updateKeepingExpiry(context, keys, change, { ...next(), ...expiry }))[0]
-  const read = async () => [await kv.get(keyCopy, waitOf(next()))]
+  let permanent: KeyValue | undefined
+  const read = async () => {
+    if (context.readState === undefined) return [await kv.get(keyCopy, waitOf(next()))]
+    const { entry, isPermanent } = await context.readState(keyCopy, next())
+    if (isPermanent) permanent = entry
+    return [entry]
+  }
   const share = () => context.sharing!.update(keyCopy, change, { ...next(), ...expiry })
   const attempt = async (current: Entries): Promise<WriteOutcome<Entries, Entries>> => {
     const condition = { key: keyCopy, revision: current[0]?.revision ?? 0 }
     const values = await resultOf(context, change(current), next)
     const [value] = values
     if (value === undefined) return { done: current }
-    if (!namesExpiry(expiry)) await checkAllPermanent(kv, keys, current, values, next)
+    if (!namesExpiry(expiry) && current[0] !== permanent) await checkAllPermanent(context, keys, current, values, next)
     const operation = value === null ? { delete: keyCopy } : { put: keyCopy, value, ...expiry }
     const outcome = await tryWrite(kv, condition, operation, next)
     if (!('done' in outcome)) return { current: [outcome.current] }
@@ -321,14 +332,18 @@ export function updateKeepingExpiry(
  * and before the compare-and-set, so they belong to those entries if it succeeds.
  */
 export async function checkAllPermanent(
-  kv: ConvenienceOptions['kv'],
+  { kv, readState }: ConvenienceOptions,
   keys: readonly KeyLike[],
   current: Entries,
   values: NewValues,
   next: () => WaitOptions,
 ): Promise<void> {
   const replaced = keys.filter((_, at) => current[at] !== undefined && values[at] != null)
-  await Promise.all(replaced.map(async (key) => checkPermanent(key, await kv.ttlMs(key, waitOf(next())))))
+  const check = async (key: KeyLike) => {
+    // Reads share requests, unlike the calls of `ttlMs`.
+    if (!(await readState?.(key, next()))?.isPermanent) checkPermanent(key, await kv.ttlMs(key, waitOf(next())))
+  }
+  await Promise.all(replaced.map(check))
 }
 
 /** Returns the entries that the keys have after an update. `resultOfPut` returns the result of the put at a position. */

@@ -84,7 +84,7 @@ export async function updateMany(
     const values = await resultOf(context, change(current), next)
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return { done: current }
-    if (!namesExpiry(expiry)) await checkAllPermanent(kv, keyCopies, current, values, next)
+    if (!namesExpiry(expiry)) await checkAllPermanent(context, keyCopies, current, values, next)
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
       return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ...expiry }

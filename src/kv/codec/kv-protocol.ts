@@ -75,32 +75,39 @@ export const Consistency = { linearizable: 0, lease: 1, stale: 2, tracked: 3 } a
 >
 export type Consistency = (typeof Consistency)[keyof typeof Consistency]
 const withAssent = 64
+const withExpiry = 128
+/** The protocol version from which a read can ask whether its keys expire. */
+export const expiryReadVersion = 5
 
 export interface RequestHead {
   readonly requestId: number
   readonly kind: RequestKind
-  readonly consistency?: Consistency
+  readonly consistency?: Consistency | undefined
   readonly group: number
   /** For a read, the confirmation of its term by the group's member on the requesting node. */
   readonly assent?: Assent | undefined
+  /** For a read, whether the reply is to say which of the keys are permanent. */
+  readonly asksExpiry?: boolean | undefined
 }
 
 export function writeRequestHead(
   writer: Writer,
-  { requestId, kind, consistency = Consistency.linearizable, group, assent }: RequestHead,
+  { requestId, kind, consistency = Consistency.linearizable, group, assent, asksExpiry }: RequestHead,
 ): void {
   writer
     .varint(requestId)
-    .u8(kind + 16 * consistency + (assent === undefined ? 0 : withAssent))
+    .u8(kind + 16 * consistency + (assent === undefined ? 0 : withAssent) + (asksExpiry ? withExpiry : 0))
     .varint(group)
   if (assent !== undefined) writer.varint(incarnationOf(assent.from)).varint(assent.term)
 }
 
 /** Decodes the header of a request that came from the node `from`. */
-export function readRequestHead(reader: Reader, from: NodeId): Required<RequestHead> {
+export function readRequestHead(reader: Reader, from: NodeId): RequestHead & { readonly consistency: Consistency } {
   const requestId = reader.varint()
-  const byte = reader.u8()
-  const kind = byte & 15
+  const whole = reader.u8()
+  const kind = whole & 15
+  const asksExpiry = kind === RequestKind.read && whole >= withExpiry
+  const byte = asksExpiry ? whole - withExpiry : whole
   const consistency = (byte >> 4) & 3
   const isKnown = kind >= RequestKind.write && kind <= RequestKind.archive && byte < 2 * withAssent
   const hasConsistency =
@@ -113,7 +120,7 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
     throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')
   const group = reader.varint()
   const assent = byte < withAssent ? undefined : { from: memberId(from, reader.varint()), term: reader.varint() }
-  return { requestId, kind: kind as RequestKind, consistency: consistency as Consistency, group, assent }
+  return { requestId, kind: kind as RequestKind, consistency: consistency as Consistency, group, assent, asksExpiry }
 }
 
 export function encodePartIndexes(indexes: readonly number[]): Uint8Array {
@@ -178,12 +185,17 @@ export interface ReadResult {
   readonly value: Uint8Array
 }
 
+/** The result of a read request. `isPermanent` is false if the key expires, or if the reply does not say. */
+export interface KeyResult extends ReadResult {
+  isPermanent?: boolean
+}
+
 export function writeReadResult(writer: Writer, result: ReadResult | undefined): void {
   if (result === undefined) writer.varint(0)
   else writer.varint(result.version).varint(result.revision).bytes(result.value)
 }
 
-export function readReadResult(reader: Reader): ReadResult | undefined {
+export function readReadResult(reader: Reader): KeyResult | undefined {
   const version = reader.varint()
   if (version === 0) return undefined
   return { version, revision: reader.varint(), value: reader.bytes() }

@@ -3,7 +3,7 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import { checkOptions, noOptions } from '../../base/options/options.js'
 import { copyScanOptions, throwOnIteration } from '../../kv/calls/ranges.js'
-import { Consistency, type ReadResult } from '../../kv/codec/kv-protocol.js'
+import { Consistency, type KeyResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../../kv/kv.js'
@@ -24,11 +24,11 @@ export class ClientReads {
     this.#sender = sender
   }
 
-  read(key: Uint8Array, options: ReadOptions): Promise<ReadResult | undefined> {
+  read(key: Uint8Array, options: ReadOptions): Promise<KeyResult | undefined> {
     return this.readIn(shardOf(key, this.#options.router.shards), key, options)
   }
 
-  readIn(shard: number, key: Uint8Array, options: ReadOptions): Promise<ReadResult | undefined> {
+  readIn(shard: number, key: Uint8Array, options: ReadOptions): Promise<KeyResult | undefined> {
     const group = this.#options.router.groupOf(shard)
     return this.#sender.send(new ReadOperation(queryOptionsOf(group, options), shard, key), options)
   }

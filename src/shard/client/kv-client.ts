@@ -138,6 +138,11 @@ export class KvClient implements Store, Partitioned {
       awaitWithin,
       turns,
       sharing: this.#transactions,
+      readState: async (key, wait) => {
+        const bytes = this.#arguments.key(key)
+        const result = await this.#reads.read(bytes, wait)
+        return { entry: toKeyValue(bytes, result), isPermanent: result?.isPermanent }
+      },
       inTransaction: (keys, change, update) => runUpdate(this.#transactions, keys, change, update),
     }
   }

@@ -17,7 +17,7 @@ import {
 } from '../../kv/codec/command.js'
 import { actionOf, StepAction } from '../../kv/codec/commit-step.js'
 import { maxLeaseKeys, type WantedLifetime } from '../../kv/codec/expiry.js'
-import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../kv/codec/kv-protocol.js'
+import type { Consistency, KeyResult, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../kv/codec/kv-protocol.js'
 import { maxResultBytes, readTransaction, StepKind } from '../../kv/codec/transaction.js'
 import type { ReservationResponse } from '../../kv/codec/transaction-protocol.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
@@ -114,7 +114,7 @@ abstract class Query<Result> extends BaseOperation<Result> implements QueryOptio
   }
 }
 
-export class ReadOperation extends Query<ReadResult | undefined> implements ReadKey {
+export class ReadOperation extends Query<KeyResult | undefined> implements ReadKey {
   readonly kind = 'read'
   shard: number
   readonly key: Uint8Array

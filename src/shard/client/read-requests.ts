@@ -3,6 +3,7 @@
 import type { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import {
+  type KeyResult,
   RequestKind,
   readReadResult,
   readScanPage,
@@ -57,8 +58,11 @@ export function readQueryResults(reader: Reader, kind: QueryKind, from: NodeId):
   switch (kind) {
     case RequestKind.read: {
       // If the values are large, the reply may contain fewer results than were requested.
-      const values = Array.from({ length: reader.count(1) }, () => readReadResult(reader))
-      return { values, index: reader.varint() }
+      const values: (KeyResult | undefined)[] = Array.from({ length: reader.count(1) }, () => readReadResult(reader))
+      const index = reader.varint()
+      if (reader.remaining > 0)
+        for (const value of values) if (value !== undefined) value.isPermanent = reader.u8() === 1
+      return { values, index }
     }
     case RequestKind.scan: {
       const page = readScanPage(reader)

@@ -12,6 +12,7 @@ import type { Runtime } from '../../base/runtime.js'
 import type { KvService } from '../../engine/service/kv-service.js'
 import {
   Consistency,
+  expiryReadVersion,
   type ReplyStatus,
   type RequestHead,
   RequestKind,
@@ -104,7 +105,8 @@ export class DirectChannel implements RequestChannel {
     }
     const assent = readKinds.has(kind) && consistency !== Consistency.stale ? local?.service.assent(group) : undefined
     const relay = this.links.relayFor(target, kind !== RequestKind.time)
-    this.#transmit(target, relay, assent === undefined ? head : { ...head, assent }, payload)
+    const asksExpiry = kind === RequestKind.read && this.#options.router.protocolVersion >= expiryReadVersion
+    this.#transmit(target, relay, { requestId: head.requestId, kind, consistency, group, assent, asksExpiry }, payload)
   }
 
   #transmit(target: NodeId, relay: NodeId | null, head: RequestHead, payload: Uint8Array): void {

@@ -50,8 +50,9 @@ export class TransactionRequests {
       position = reported
     }
     const query = { group: this.router.groupOf(shard), consistency: Consistency.tracked, onPosition }
-    const entry = toKeyValue(key, await this.#sender.send(new ReadOperation(query, shard, key), options))
-    return { entry, group: position!.group, index: position!.index }
+    const result = await this.#sender.send(new ReadOperation(query, shard, key), options)
+    const { group, index } = position!
+    return { entry: toKeyValue(key, result), group, index, isPermanent: result?.isPermanent }
   }
 
   async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {
