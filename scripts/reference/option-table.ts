@@ -13,7 +13,7 @@ import { nodeShapes } from '../../src/node/option-shapes.js'
 import { tracingShape } from '../../src/opentelemetry/option-shapes.js'
 import { queueShapes } from '../../src/queue/option-shapes.js'
 import { handlerShape } from '../../src/status/handler.js'
-import { memoryShape } from '../../src/testing/memory-store.js'
+import { testingShapes } from '../../src/testing/option-shapes.js'
 import { transportShapes } from '../../src/transport/option-shapes.js'
 
 export const optionTable = {
@@ -28,7 +28,7 @@ export const optionTable = {
   ...queueShapes,
   ...transportShapes,
   limits,
-  memory: memoryShape,
+  memory: testingShapes.memory,
   statusHandler: handlerShape,
   tracing: tracingShape,
   increment: kvShapes.put,

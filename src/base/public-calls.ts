@@ -130,9 +130,8 @@ function replaceMethod(methods: object, name: PropertyKey, call: Method): void {
   Object.defineProperty(methods, name, { value: call, configurable: true, writable: true })
 }
 
-function surplusCheckOf(methods: object, { name, length }: Method): (args: unknown[]) => void {
-  const call = `${methods.constructor.name}.${name}`
-  return (args) => checkSurplus(call, length, args)
+function surplusCheckOf({ name, length }: Method): (args: unknown[]) => void {
+  return (args) => checkSurplus(name, length, args)
 }
 
 function methodsOf<Methods extends object>(methods: Methods): [keyof Methods, Method][] {
@@ -149,7 +148,7 @@ export function checkedMethods<Methods extends object>(
 ): void {
   for (const [name, method] of methodsOf(methods)) {
     if (except.includes(name)) continue
-    const check = surplusCheckOf(methods, method)
+    const check = surplusCheckOf(method)
     replaceMethod(methods, name, function (this: unknown, ...args) {
       check(args)
       return method.apply(this, args)
@@ -167,7 +166,7 @@ export function publicMethods<Methods extends object>(
   const names = selected.map(([name]) => name)
   checkedMethods(methods, names)
   for (const [name, method] of selected) {
-    const check = isAdapter ? ignore : surplusCheckOf(methods, method)
+    const check = isAdapter ? ignore : surplusCheckOf(method)
     const prepare = idempotentMethods.includes(name) ? yielding : publicResult
     const trace = (target: unknown, args: unknown[]) =>
       tracing.tracer!.call({ subject: subject!, name: method.name, target, args }, (bound) =>

@@ -18,7 +18,7 @@
  * 3. Exhausting the search budget is reported as a failure, never as a pass.
  */
 
-import { checkSurplus } from '../base/options/options.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import type { Operation } from './history.js'
 import {
   initialState,
@@ -29,6 +29,7 @@ import {
   step,
   unreadValue,
 } from './history-model.js'
+import { testingShapes } from './option-shapes.js'
 
 export interface CheckOptions {
   /** The maximum number of configurations to explore, across all keys. Default: 5 million. */
@@ -55,6 +56,7 @@ export type CheckResult =
  */
 export function checkHistory(operations: readonly Operation[], options: CheckOptions = {}): CheckResult {
   checkSurplus('checkHistory', 2, arguments)
+  checkOptions(testingShapes.checkHistory, options)
   const byKey = new Map<string, Operation[]>()
   for (const operation of operations) {
     const list = byKey.get(operation.key)

@@ -24,7 +24,7 @@ import {
   UnavailableError,
 } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { checkSurplus } from '../base/options/options.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { getOrPut, keysOf, update, valuesOf } from '../kv/calls/kv-conveniences.js'
@@ -46,6 +46,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv/kv.js'
+import { testingShapes } from './option-shapes.js'
 
 /**
  * The outcome of an operation:
@@ -135,6 +136,7 @@ export class History {
 
   constructor(options: { readonly runtime?: Runtime | undefined } = {}) {
     checkSurplus('new History', 1, arguments)
+    checkOptions(testingShapes.history, options)
     this.#runtime = options.runtime ?? systemRuntime
   }
 
@@ -315,7 +317,8 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    async put(key: KeyLike, value: ValueLike, options: PutOptions = {}): Promise<WriteResult> {
+    async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {
+      const options = rawOptions ?? {}
       const operation = history.begin({
         client,
         op: 'put',
@@ -337,7 +340,8 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    async delete(key: KeyLike, options: WriteOptions = {}): Promise<DeleteResult> {
+    async delete(key: KeyLike, rawOptions?: WriteOptions): Promise<DeleteResult> {
+      const options = rawOptions ?? {}
       const operation = history.begin({
         client,
         op: 'delete',
@@ -426,7 +430,8 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    async increment(key: KeyLike, by?: number | bigint, options: PutOptions = {}) {
+    async increment(key: KeyLike, by?: number | bigint, rawOptions?: PutOptions) {
+      const options = rawOptions ?? {}
       const operation = history.begin({
         client,
         op: 'put',
@@ -445,8 +450,8 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    getOrPut: (key, value, options = {}) => getOrPut({ kv: recorded, runtime: clock }, key, value, options),
-    update: (key, change, options = {}) => update({ kv: recorded, runtime: clock }, key, change, options),
+    getOrPut: (key, value, options) => getOrPut({ kv: recorded, runtime: clock }, key, value, options),
+    update: (key, change, options) => update({ kv: recorded, runtime: clock }, key, change, options),
     count: (options) => kv.count(options),
   }
   checkedMethods(recorded)

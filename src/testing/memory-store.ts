@@ -7,19 +7,18 @@
 
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { nested, number, type PartialOptions, shape } from '../base/options/option-kinds.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { setRuntimeOf } from '../base/runtime.js'
-import { limitsOf, type WriteLimits } from '../kv/limits.js'
-import { writeLimits } from '../kv/option-shapes.js'
+import type { WriteLimits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
 import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
-import { lockSettings } from '../lock/option-shapes.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { ManualClock } from './manual-clock.js'
 import { ModelKV } from './model-kv.js'
 import { ModelStore } from './model-store.js'
+import { testingShapes } from './option-shapes.js'
 
 /** Options of `openMemory`. */
 export interface MemoryOptions {
@@ -36,14 +35,6 @@ export interface MemoryOptions {
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
 }
 
-/** @internal */
-export const memoryShape = shape({
-  shards: number,
-  limits: nested(writeLimits),
-  requestTimeoutMs: number,
-  locks: nested(lockSettings),
-})
-
 /**
  * Opens an empty store in memory, for tests. Its clock stands still until `advance` moves it, so a test of expiry,
  * leases, locks or queues takes no real time.
@@ -57,7 +48,7 @@ export const memoryShape = shape({
  */
 export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise<MemoryStore> {
   checkSurplus('openMemory', 1, arguments)
-  const options = takeOptions(memoryShape, rawOptions)
+  const options = takeOptions(testingShapes.memory, rawOptions)
   const { shards, requestTimeoutMs = 0 } = options
   checkTimeout('requestTimeoutMs', requestTimeoutMs)
   // Building a map validates the number of shards.
@@ -80,7 +71,7 @@ export class MemoryStore {
     const { limits, locks, ...settings } = options
     this.#options = options
     this.#clock = clock
-    this.#model = new ModelKV({ ...settings, ...limitsOf(limits), store, runtime: clock })
+    this.#model = new ModelKV({ ...settings, ...limits, store, runtime: clock })
     setRuntimeOf(this.#model, clock)
     this.kv = this.#model
     this.locks = createLocks(this.kv, locks)

@@ -17,7 +17,7 @@
 
 import { ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
-import { checkOptions, checkSurplus, checkTimeout, withDefaults } from '../base/options/options.js'
+import { checkOptions, checkSurplus, checkTimeout, takeOptions, withDefaults } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
@@ -96,6 +96,7 @@ import {
   modelKey,
 } from './model-store.js'
 import { type ModelTransactionOptions, modelCoordinator, modelTurns } from './model-transactions.js'
+import { testingShapes } from './option-shapes.js'
 
 /**
  * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per request.
@@ -201,6 +202,7 @@ export class ModelKV implements Store {
 
   constructor(options: ModelKVOptions) {
     checkSurplus('new ModelKV', 1, arguments)
+    takeOptions(testingShapes.model, options)
     this.store = options.store ?? new ModelStore()
     closingSignals.set(this, this.#closed.signal)
     this.faults = withDefaults(reliableFaults, options.faults)

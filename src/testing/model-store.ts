@@ -12,12 +12,13 @@
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
-import { checkSurplus } from '../base/options/options.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
+import { testingShapes } from './option-shapes.js'
 
 /** Allows a write only while `key` still has this revision. */
 export interface ModelFence {
@@ -123,6 +124,7 @@ export class ModelStore {
     } = {},
   ) {
     checkSurplus('new ModelStore', 1, arguments)
+    checkOptions(testingShapes.modelStore, options)
     this.#onWrite = options.onWrite
     this.#keptWrites = options.keptWrites ?? keptWrites
   }

@@ -11,15 +11,12 @@
  */
 
 import { pendingImports } from '../base/on-demand.js'
-import { number, shape } from '../base/options/option-kinds.js'
 import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { afterTick, type Cancel, type Runtime } from '../base/runtime.js'
 import { isYielding } from '../base/yielding.js'
+import { testingShapes } from './option-shapes.js'
 import { SeededRandom } from './seeded-random.js'
-
-const processShape = shape({ clockRate: number })
-const settleShape = shape({ maxSimulatedMs: number, maxEvents: number })
 
 /** The wall clock time at which every simulation starts. */
 const simulationEpochMs = 1_700_000_000_000
@@ -68,6 +65,7 @@ export class SimulatedRuntime implements Runtime {
 
   constructor(options: { readonly seed: number }) {
     checkSurplus('new SimulatedRuntime', 1, arguments)
+    checkOptions(testingShapes.simulation, options)
     this.seed = options.seed
     this.#random = new SeededRandom(options.seed, 'runtime')
   }
@@ -121,7 +119,7 @@ export class SimulatedRuntime implements Runtime {
    * 1).
    */
   process(name: string, options?: { readonly clockRate?: number | undefined }): SimulatedProcess {
-    const { clockRate = 1 } = checkOptions(processShape, options)
+    const { clockRate = 1 } = checkOptions(testingShapes.process, options)
     return new SimulatedProcess(this, this.stream(`process ${name}`), clockRate)
   }
 
@@ -142,7 +140,7 @@ export class SimulatedRuntime implements Runtime {
    * await runtime.settle(kv.put('k', 'v'))
    */
   async settle<T>(promise: Promise<T> | (() => Promise<T>), rawOptions?: SettleOptions): Promise<T> {
-    const options = checkOptions(settleShape, rawOptions)
+    const options = checkOptions(testingShapes.settle, rawOptions)
     const endMs = this.#nowMs + (options.maxSimulatedMs ?? 86_400_000)
     const maxEvents = this.#eventsRun + (options.maxEvents ?? 20_000_000)
     const awaited = typeof promise === 'function' ? promise() : promise

@@ -13,8 +13,9 @@ import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { checkSurplus } from '../base/options/options.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import type { Address, PeerState, Transport } from '../transport/transport.js'
+import { testingShapes } from './option-shapes.js'
 import { runCluster } from './transport-cluster.js'
 
 /** What the suite needs from an adapter. */
@@ -118,6 +119,7 @@ class TestEndpoint {
  */
 export function transportSuite(options: TransportSuiteOptions): void {
   checkSurplus('transportSuite', 1, arguments)
+  checkOptions(testingShapes.transportSuite, options)
   const timeoutMs = options.patienceMs ?? 10_000
 
   async function until(description: string, condition: () => boolean, onPoll?: () => void): Promise<void> {

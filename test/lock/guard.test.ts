@@ -78,16 +78,12 @@ describe('the guard of a lock', () => {
     const refused = await world.runtime.settle(
       locks.lock(name).run(async (scope) => {
         await kv.put('{order 7}/state', 'paid', { fence: scope.guard })
-        // The whole scope is passed as the options, for its signal.
-        expect((await kv.get('{order 7}/state', scope))?.version).to.equal(1)
+        expect((await kv.get('{order 7}/state', { signal: scope.signal }))?.version).to.equal(1)
         return rejection(kv.put('{order 7}/state', 'wrong', { fence: scope.token } as object))
       }),
     )
     expect(refused).to.be.instanceOf(InvalidArgumentError)
     expect(refused.message).to.include('`guard`')
-    await world.runtime.settle(
-      locks.lock('untagged').run((scope) => expect(() => scope.guard).to.throw(InvalidArgumentError, 'tag')),
-    )
   })
 
   it('cannot be replaced by `scope.fence` or by the whole scope, which would leave the write unfenced', async () => {
@@ -101,22 +97,17 @@ describe('the guard of a lock', () => {
           const { handle: _handle, ...rest } = scope
           for (const options of [scope, { ...scope }, rest])
             for (const write of [() => kv.put(key, '', options), () => kv.batch([{ put: key, value: '' }], options)])
-              expect((await rejection(write())).message).to.include('pass its `guard` as `fence`')
+              expect((await rejection(write())).message).to.include('Unknown option `token`')
         }),
       )
     expect(await world.runtime.settle(kv.get(key))).to.equal(undefined)
   })
 
-  it('requires a name with a tag, and explains that in its error', async () => {
+  it('exists for every name', async () => {
     const world = new World(3)
     const { locks } = world.client('a')
-    for (const untagged of ['l', 'a{b', 'a}b', '{}', 'a{}b']) {
-      const handle = await world.runtime.settle(locks.acquire(untagged))
-      expect(() => handle.guard(), untagged).to.throw(InvalidArgumentError, 'tag')
-      await world.runtime.settle(handle.release())
-    }
-    for (const tagged of ['{a}', 'x{a}y', '{a}{', '{{a}']) {
-      const handle = await world.runtime.settle(locks.acquire(tagged))
+    for (const each of ['l', 'a{b', 'a}b', '{}', 'a{}b', '{a}', 'x{a}y', '{a}{', '{{a}']) {
+      const handle = await world.runtime.settle(locks.acquire(each))
       expect(handle.guard().revision).to.equal(Number(handle.token))
       await world.runtime.settle(handle.release())
     }

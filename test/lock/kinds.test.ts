@@ -338,8 +338,9 @@ describe('lock administration', () => {
     const { kv } = world.client('a', { ttlMs })
     const shared = { prefix: 'mine/', session: { ttlMs } }
     const locks = createLocks(kv, { ...shared, runtime: world.runtime })
-    const handle = await world.runtime.settle(locks.acquire('{a}', shared as never))
+    const handle = await world.runtime.settle(locks.acquire('{a}'))
     const calls: (() => Promise<unknown>)[] = [
+      () => locks.acquire('b', shared as never),
       () => locks.acquireAll(['b'], { timeoutMs: -1 }),
       () => locks.acquireAll(['b'], { timeoutMs: Number.NaN }),
       () => locks.close({ timeoutMs: Number.NaN }),

@@ -102,7 +102,10 @@ export function writeRequestHead(
 }
 
 /** Decodes the header of a request that came from the node `from`. */
-export function readRequestHead(reader: Reader, from: NodeId): RequestHead & { readonly consistency: Consistency } {
+export function readRequestHead(
+  reader: Reader,
+  from: NodeId,
+): Required<RequestHead> & { readonly consistency: Consistency } {
   const requestId = reader.varint()
   const whole = reader.u8()
   const kind = whole & 15

@@ -14,7 +14,6 @@ import type { TaskContext } from './job.js'
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
- * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also other content.
  * - `self join`: a record has a key on both sides of a join.
  * - `misread`: `map` looks for a field on the record. `content`: the job then reads that record's value.
  * - `shadowed`: `map` reads a property of the job or the record that the value has too.
@@ -24,7 +23,6 @@ import type { TaskContext } from './job.js'
  * - `rereduce`: the job takes its third argument for that flag of CouchDB. The example is its truth value.
  */
 export type Finding =
-  | 'NaN'
   | 'rereduce'
   | 'misread'
   | 'content'
@@ -35,7 +33,6 @@ export type Finding =
   | 'has id'
   | IdFinding
   | 'self join'
-  | 'sound'
   | 'present'
   | 'absent'
   | 'other'
@@ -130,8 +127,6 @@ export class ColumnFindings {
       const name = JSON.stringify(column)
       if (found.absent !== undefined && found.present === undefined)
         return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
-      if (found.NaN !== undefined && found.sound === undefined)
-        return `Every number in the results of the job ${name} is NaN, which JSON cannot hold: check for missing fields, or use null`
       const ambiguous = found['.?'] ?? found[',?']
       if (ambiguous !== undefined && found[','] !== undefined)
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
@@ -159,8 +154,6 @@ export class ColumnFindings {
         const name = JSON.stringify(column)
         if (finding === '.?' && found['.'] === undefined)
           return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
-        if (finding === 'NaN')
-          return `Results of the job ${name} contain NaN or Infinity, which is stored as null: see key ${example}`
         if (finding === 'rereduce')
           return `In the job ${name}, \`rereduce\` is ${example}, but reduce always gets one key and all of its values: remove that parameter, and keep the branch that fits the values`
         if (/^(?:tests|emits|reads) id$/.test(finding) && !('has id' in found)) return idMistake

@@ -6,8 +6,7 @@
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
-import { describe } from '../../base/options/messages.js'
-import { type Finding, report } from './column-findings.js'
+import { report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
 import { sidesOf } from './join.js'
 import { codeOf, isGuarded, parametersOf, withoutLogging } from './source-text.js'
@@ -171,21 +170,8 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
     )
 }
 
-/** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its content. */
-export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
-  if (!json.includes('null') && !json.includes('{}')) return ['sound']
-  const findings = new Set<Finding>()
-  JSON.stringify(value, (name, part) => {
-    if (typeof part === 'number' && !Number.isFinite(part)) findings.add('NaN')
-    if (/number|string|boolean/.test(typeof part) && !Number.isNaN(part)) findings.add('sound')
-    if (!/^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
-    throw new InvalidArgumentError(
-      `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: use an array or a plain object`,
-      'INVALID_VALUE',
-    )
-  })
-  if (findings.size === 0) findings.add('sound')
-  // Both may also be part of a string.
-  if (/null|\{\}/.test(json.toString().replace(/"(?:\\.|[^\\"])*"/g, ''))) findings.add('gap')
-  return [...findings]
+/** Whether JSON contains null or an empty object, outside its strings. */
+export function hasGap(json: Buffer): boolean {
+  if (!json.includes('null') && !json.includes('{}')) return false
+  return /null|\{\}/.test(json.toString().replace(/"(?:\\.|[^\\"])*"/g, ''))
 }

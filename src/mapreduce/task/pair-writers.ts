@@ -15,7 +15,7 @@ import type { ViewFormat } from '../../kv/views/format.js'
 import type { Finding } from '../api/column-findings.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { checkJsonLoss } from '../api/mistakes.js'
+import { hasGap } from '../api/mistakes.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { requireKey } from '../shuffle/map-buffer.js'
 import type { TaskOutput } from './task-output.js'
@@ -119,7 +119,7 @@ export function entryWriter(
 ): Emit {
   const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
   const { codec, hasSchema } = format.describeCodec()
-  const reported = new Set<Finding>()
+  let looksForGap = codec === 'json' && !hasSchema
   const toParts = (key: JobKey, value: unknown): unknown[] => {
     if (partsOf !== undefined) return partsOf(value)
     if (typeof key === 'string' && /^(?:\[["\d].*\]|\{".*\})$/.test(key))
@@ -133,9 +133,9 @@ export function entryWriter(
     if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
     const stored = format.keyOf(format.hasParts ? toParts(key, value) : key)
     const bytes = format.encode(value)
-    for (const finding of codec === 'json' && !hasSchema ? checkJsonLoss(value, asBuffer(bytes)) : []) {
-      if (!reported.has(finding)) report(finding, finding === 'NaN' ? quote(String(key)) : '')
-      reported.add(finding)
+    if (looksForGap && hasGap(asBuffer(bytes))) {
+      looksForGap = false
+      report('gap', '')
     }
     write(stored, bytes)
   }

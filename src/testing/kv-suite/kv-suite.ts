@@ -8,8 +8,9 @@
  * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
 
-import { checkSurplus } from '../../base/options/options.js'
+import { checkOptions, checkSurplus } from '../../base/options/options.js'
 import type { ScanOptions } from '../../kv/kv.js'
+import { testingShapes } from '../option-shapes.js'
 import { declareCalls } from './calls.js'
 import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
 import { declareConveniences } from './conveniences.js'
@@ -51,6 +52,7 @@ let testCount = 0
  */
 export function kvSuite(options: KvSuiteOptions): void {
   checkSurplus('kvSuite', 1, arguments)
+  checkOptions(testingShapes.kvSuite, options)
   const { describe, it, name, manifest, create } = options
 
   const test = (title: string, body: (context: TestContext) => Promise<void>) => {

@@ -1,9 +1,8 @@
-/** Tests that a limit or timeout that cannot work is refused, while an argument that asks for nothing is not. */
+/** Tests that a limit or timeout that cannot work is refused. */
 import { readdirSync } from 'node:fs'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { fromKv, InvalidArgumentError, openNode, toArray, toKv } from '../../../src/index.js'
-import { checkJob } from '../../../src/mapreduce/api/job-options.js'
+import { fromKv, InvalidArgumentError, openNode, toKv } from '../../../src/index.js'
 import { defaultJobTiming } from '../../../src/mapreduce/api/timing.js'
 import { createContext, type JobRunnerOptions } from '../../../src/mapreduce/runner-options.js'
 import { ModelKV } from '../../../src/testing/index.js'
@@ -66,22 +65,10 @@ describe('a value that cannot work', () => {
     }))
 })
 
-describe('an argument of a job that asks for nothing', () => {
-  const range = { prefix: 'a/' }
-
-  it('may follow the range of fromKv and toKv', () => {
-    for (const call of [fromKv, toKv] as ((...args: unknown[]) => unknown)[]) {
-      for (const empty of [{}, null, { overwrite: undefined }]) expect(call(range, empty)).to.deep.equal(call(range))
-      expect(() => call(range, { overwrite: true })).to.throw(/argument/)
-    }
-  })
-
-  it('may be the option of another call', () => {
-    const withMode = (mode: string) => ({ ...range, mode })
-    expect(toKv(withMode('exclusive'))).to.deep.equal(toKv(range))
-    expect(() => toKv(withMode('merge'))).to.throw(/mode/)
-    const job = (snapshot: boolean) => ({ job: 'sort', input: fromKv(range), output: toArray(), snapshot })
-    checkJob(job(false))
-    expect(() => checkJob(job(true))).to.throw(/snapshot/)
+describe('a second argument after the range of fromKv or toKv', () => {
+  it('is refused', () => {
+    for (const call of [fromKv, toKv] as ((...args: unknown[]) => unknown)[])
+      for (const options of [{}, { overwrite: true }])
+        expect(() => call({ prefix: 'a/' }, options)).to.throw(/argument/)
   })
 })

@@ -17,7 +17,7 @@ import { quickTimers } from '../../support/timers.js'
 describe('addresses', () => {
   const nodes: Node[] = []
   const open = async (...[options]: Parameters<typeof openNode>): Promise<Node> => {
-    const node = await openNode({ ...usualThreadMode, ...options })
+    const node = await openNode(options.role === 'client' ? options : { ...usualThreadMode, ...options })
     nodes.push(node)
     return node
   }

@@ -241,7 +241,7 @@ describe('a schema', () => {
   test('refuses content that JSON loses in an unchecked field, and warns of a change of type', async () => {
     const view = viewOf(z.looseObject({}))
     for (const lost of [new Map([[1, 2]]), new Set([1]), Number.NaN, Promise.resolve(1), /a/, new Error('a')])
-      expect((await failureOf(view.put('a', { list: [lost] }))).message).to.include('value.list[] is ')
+      expect((await failureOf(view.put('a', { list: [lost] }))).message).to.include('value.list[0] is ')
     await view.put('a', { zero: -0, absent: undefined, bare: Object.create(null) })
     expect(await warned()).to.deep.equal([])
     await view.put('a', { at: new Date(0) })

@@ -32,18 +32,14 @@ describe('an update', () => {
         expect(await view.ttlMs('a')).to.be.within(1, hourMs)
       })
 
-      it('is refused from the moment at which an earlier call of its burst has set a TTL', async () => {
+      it('never removes a TTL that another call of its burst has set', async () => {
         const view = viewOf(stores.kv, stores.prefix)
         await view.put('a', { attempts: 0 })
-        const before = many(20, () => view.update('a', counted))
-        const expiring = view.update('a', counted, { ttlMs: hourMs })
-        const after = await many(20, () => outcomeOf(view.update('a', counted)))
-        const [last] = await Promise.all([
-          expiring,
-          before.catch(({ code }) => expect(code).to.equal('EXPIRY_REQUIRED')),
-        ])
-        expect(after).to.include('EXPIRY_REQUIRED')
-        expect(await view.get('a')).to.deep.equal(last)
+        const update = (at: number) => outcomeOf(view.update('a', counted, at === 20 ? { ttlMs: hourMs } : {}))
+        const outcomes = await many(41, update)
+        expect(outcomes[20]).to.equal('ok')
+        const refused = outcomes.filter((outcome) => outcome === 'EXPIRY_REQUIRED').length
+        expect((await view.get('a'))?.value).to.deep.equal({ attempts: 41 - refused })
         expect(await view.ttlMs('a')).to.be.within(1, hourMs)
       })
 

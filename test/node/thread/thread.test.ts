@@ -138,7 +138,7 @@ describe('the choice of a thread', () => {
       await failureOf(openLocal({ location: '', thread: true } as never)),
     ]
     for (const error of errors)
-      expect(error).to.be.instanceOf(InvalidArgumentError).with.property('message').that.includes('calling thread')
+      expect(error).to.be.instanceOf(InvalidArgumentError).with.property('message').that.includes('option `thread`')
   })
 })
 
