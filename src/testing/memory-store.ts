@@ -11,7 +11,7 @@ import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { setRuntimeOf } from '../base/runtime.js'
-import type { WriteLimits } from '../kv/limits.js'
+import { limitsOf, type WriteLimits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
 import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
@@ -71,7 +71,8 @@ export class MemoryStore {
     const { limits, locks, ...settings } = options
     this.#options = options
     this.#clock = clock
-    this.#model = new ModelKV({ ...settings, ...limits, store, runtime: clock })
+    const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
+    this.#model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
     setRuntimeOf(this.#model, clock)
     this.kv = this.#model
     this.locks = createLocks(this.kv, locks)
