@@ -7,6 +7,8 @@
  * 2. A touch writes only the cookie, and only if the session is unchanged since the touch read it. So it never restores
  *    a session that has ended, and never undoes a write.
  * 3. Each session has at most one touch in flight. The touches that arrive meanwhile share the next write.
+ * 4. A session object that is known to have been stored is saved only while its key exists, so a slow request cannot
+ *    undo a logout.
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
@@ -14,7 +16,9 @@ import { record as isRecord } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
+import type { Store } from '../kv/store.js'
 import type { View } from '../kv/view.js'
+import { plainJson } from '../base/values/json-text.js'
 import { storeTtlMs } from './expiry.js'
 
 /** The part of a session that the store reads. */
@@ -53,23 +57,28 @@ const defaultTtlMs = 86_400_000
 const maxAgeToleranceMs = 1000
 
 export class SessionRecords {
+  readonly #kv: Store
   readonly #sessions: View<SessionRecord>
   /** The latest write of each session that is being touched. */
   readonly #writes = new Map<string, SharedWrite>()
   /** The `originalMaxAge` that each session object had when it was read. */
   readonly #loadedMaxAges = new WeakMap<SessionRecord, Cookie['originalMaxAge']>()
+  /** The id under which each session object was last read or saved. Under another id, it is a new session. */
+  readonly #storedIds = new WeakMap<SessionRecord, string | undefined>()
 
-  constructor(sessions: View<SessionRecord>) {
-    this.#sessions = sessions
+  constructor(kv: Store, prefix: string) {
+    this.#kv = kv
+    this.#sessions = kv.view<SessionRecord>(prefix, plainJson)
   }
 
   async get(id: string): Promise<SessionRecord | null> {
     const record = (await this.#sessions.get(id))?.value
-    return isLive(record) ? this.markLoaded(record) : null
+    return isLive(record) ? this.markLoaded(id, record) : null
   }
 
-  /** Records that this object holds a session as it was stored, so that a touch can tell whether its cookie changed. */
-  markLoaded(record: SessionRecord): SessionRecord {
+  /** Records that this object holds a session as it was stored, so that a touch or a save can tell what has changed. */
+  markLoaded(id: string | undefined, record: SessionRecord): SessionRecord {
+    this.#storedIds.set(record, id)
     this.#loadedMaxAges.set(record, record.cookie?.originalMaxAge)
     return record
   }
@@ -82,7 +91,18 @@ export class SessionRecords {
     const ttlMs = ttlOf(cookieOf(record))
     if (ttlMs <= 0) return this.destroy(id)
     this.#supersedeTouches(id)
+    if (this.#storedIds.get(record) === id) return this.#replace(id, record, ttlMs)
     await this.#sessions.put(id, record, { ttlMs })
+    this.#storedIds.set(record, id)
+  }
+
+  /** A save that comes too late is no error: the result is the same as if it had come just before the deletion. */
+  async #replace(id: string, record: SessionRecord, ttlMs: number): Promise<void> {
+    const key = this.#sessions.keyOf(id)
+    await this.#kv.txn({
+      if: [{ key, absent: false }],
+      then: [{ put: key, value: this.#sessions.encode(record), ttlMs }],
+    })
   }
 
   async destroy(id: string): Promise<void> {

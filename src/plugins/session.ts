@@ -6,7 +6,6 @@
 import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
-import { plainJson } from '../base/values/json-text.js'
 import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
@@ -31,7 +30,7 @@ type Callback<Result> = (error?: unknown, result?: Result) => void
  *
  * A session expires with its cookie (`expires` or `maxAge`), or after one day if the cookie has no expiry. Every
  * request extends its session with a write, which concurrent requests of one session share. Callbacks get the store's
- * errors.
+ * errors. A session that has been destroyed or has expired is not saved again by a request that loaded it earlier.
  *
  * @example
  * import session from 'express-session'
@@ -45,14 +44,14 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
   checkArgument('session.Store', session?.Store, isFunction)
   checkArgument('kv', kv, fullStore)
   checkArgument('prefix', prefix, string)
-  const sessions = new SessionRecords(kv.view<SessionRecord>(prefix, plainJson))
+  const sessions = new SessionRecords(kv, prefix)
   const Parent = session.Store as unknown as new () => {
     createSession(request: unknown, record: SessionRecord): SessionRecord
   }
   class QuorateSessions extends Parent {
     /** express-session calls this to turn the result of `get` into the session of a request. */
-    override createSession(request: unknown, record: SessionRecord): SessionRecord {
-      return sessions.markLoaded(super.createSession(request, record))
+    override createSession(request: { readonly sessionID?: string }, record: SessionRecord): SessionRecord {
+      return sessions.markLoaded(request.sessionID, super.createSession(request, record))
     }
 
     get(id: string, callback: Callback<SessionRecord | null>): void {

@@ -71,6 +71,40 @@ describe('the session store', () => {
     return open(Object.create(local.kv, { view: { value: () => view } }))
   }
 
+  describe('saving', () => {
+    const sources = {
+      loaded: () => store.load('id'),
+      read: async () => (await store.get('id'))!,
+      saved: async () => {
+        const data = lasting(hourMs)
+        await store.set('id', data)
+        return data
+      },
+    }
+    for (const [name, source] of Object.entries(sources))
+      it(`writes a session that was ${name} earlier only while it exists`, async () => {
+        await other.set('id', lasting(minuteMs))
+        const data = Object.assign(await source(), { user: 'bob', cookie: cookieOf({ maxAge: dayMs }) })
+        await store.set('id', data)
+        expect(await other.get('id')).to.include({ user: 'bob' })
+        await expectTtl(dayMs)
+        await other.destroy('id')
+        await store.set('id', data)
+        expect(await local.kv.get('sessions/id')).to.equal(undefined)
+      })
+
+    it('creates a session from one that was loaded under another id', async () => {
+      await store.set('old', lasting(hourMs))
+      await store.set('id', await store.load('old'))
+      expect(await other.get('id')).to.include({ user: 'ada' })
+    })
+
+    it('converts the data as JSON.stringify does', async () => {
+      await store.set('id', { ...lasting(hourMs), roles: new Set(['admin']), score: Number.NaN })
+      expect(await other.get('id')).to.deep.include({ roles: {}, score: null })
+    })
+  })
+
   describe('expiry', () => {
     const cookies: Record<string, (ms: number) => object> = {
       'a Cookie with maxAge': (maxAge) => cookieOf({ maxAge }),
