@@ -51,3 +51,15 @@ export const tracing = sharedAcrossReloads<{ tracer: Tracer | undefined }>('trac
 export function traced<Result>(subject: Subject, name: string, target: unknown, work: () => Result): Result {
   return tracing.tracer === undefined ? work() : tracing.tracer.call({ subject, name, target, args: [] }, work)
 }
+
+/** Runs work that quorate does on its own schedule. The span that is active may have ended long ago. */
+export function untraced<Result>(work: () => Result): Result {
+  return traced('internal', 'background', undefined, work)
+}
+
+/** Modifies an iterator that has no end. Its steps run in its consumer's context, and would all join that trace. */
+export function withUntracedSteps<Source extends AsyncIterator<unknown>>(iterator: Source): Source {
+  const next = iterator.next.bind(iterator)
+  iterator.next = () => untraced(next)
+  return iterator
+}

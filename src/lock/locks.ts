@@ -22,7 +22,7 @@ import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
 import { queueMicrotask, type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController, unlessAborted, waitFor } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
-import { traced } from '../base/tracing.js'
+import { traced, withUntracedSteps } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { Acquisition, type LockContext } from './acquisition.js'
@@ -355,7 +355,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     name: string,
     options?: { readonly signal?: AbortSignal | undefined },
   ): AsyncGenerator<LockInspection, void, void> {
-    return untilLeft((left) => this.#watch(name, options, left))
+    return untilLeft((left) => withUntracedSteps(this.#watch(name, options, left)))
   }
 
   async *#watch(

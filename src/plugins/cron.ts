@@ -9,6 +9,7 @@ import { number, store, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
+import { untraced } from '../base/tracing.js'
 import type { KV } from '../kv/kv.js'
 
 export type * from '../kv/kv.js'
@@ -52,9 +53,9 @@ export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
       const onTransient = (error: unknown) => {
         if (++failures === maxAttempts || error instanceof OverloadedError) throw error
       }
-      const { value } = await retry({ runtime: systemRuntime, idempotent: true, delayMs: 0, onTransient }, () =>
-        kv.getOrPut(prefix + key, claimId, { ttlMs: Math.max(ttlMs, minClaimTtlMs) }),
-      )
+      // node-cron's timers keep the context in which the schedule was created.
+      const claim = () => untraced(() => kv.getOrPut(prefix + key, claimId, { ttlMs: Math.max(ttlMs, minClaimTtlMs) }))
+      const { value } = await retry({ runtime: systemRuntime, idempotent: true, delayMs: 0, onTransient }, claim)
       // Compare the values, because an earlier attempt whose response was lost may have written the key.
       return Buffer.from(value).toString() === claimId
     },

@@ -5,6 +5,7 @@ import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@
 import { expect } from 'chai'
 import { fromKv, type Node, openLocal, toArray } from '../../src/index.js'
 import { enableTracing } from '../../src/opentelemetry/index.js'
+import { cronCoordinator } from '../../src/plugins/cron.js'
 import { KeyvStore } from '../../src/plugins/keyv.js'
 import { Queue } from '../../src/queue/index.js'
 import { maxJobBytes } from '../../src/queue/records.js'
@@ -207,6 +208,40 @@ describe('tracing', () => {
       expect(spans()[0]!.status.code).to.equal(SpanStatusCode.ERROR)
       expect(spans()[0]!.attributes).to.include({ 'error.type': 'CONDITION_FAILED' })
     })
+
+  it('adds nothing to the trace in which a loop without an end was started', async () => {
+    await using store = await openLocal({ location: join(cluster.directory, 'loops') })
+    const { kv, locks } = store
+    const view = kv.view<number>('loops/')
+    const queue = new Queue<number>(kv, 'loops')
+    const seen = new Set<string>()
+    const stop = new AbortController()
+    const { signal } = stop
+    const consume = async <Item>(name: string, items: AsyncIterable<Item>, isAwaited: (item: Item) => unknown) => {
+      for await (const item of items) if (isAwaited(item)) return void seen.add(name)
+    }
+    const { loops, mirror, claim, traceId } = await inSpan('start-up', async () => {
+      const loops = [
+        consume('observe', locks.election('leader').observe(), (leader) => leader),
+        consume('locks.watch', locks.watch('leader'), ({ holder }) => holder),
+        consume('follow', view.follow(), ({ type }) => type === 'put'),
+      ]
+      queue.work(() => void seen.add('worker'), { signal })
+      const coordinator = cronCoordinator(kv)
+      // node-cron's timers keep this context.
+      const claim = context.bind(context.active(), () => coordinator.shouldRun('report', 1000))
+      return { loops, mirror: await view.mirror(), claim, traceId: trace.getActiveSpan()!.spanContext().traceId }
+    })
+    await locks.lock('leader').run(async () => {
+      await Promise.all([view.put('key', 1), queue.add(1), claim()])
+      await Promise.all([...loops, mirror.sync()])
+    })
+    await until(() => seen.has('worker'))
+    stop.abort()
+    await mirror.close()
+    const joined = spans().filter((span) => span.spanContext().traceId === traceId)
+    expect(joined.map(({ name }) => name)).to.deep.equal(['start-up'])
+  })
 
   it('leaves the errors for invalid arguments as they are', async () => {
     disable = enableTracing({ includeKeys: true })

@@ -12,6 +12,7 @@ import { checkedMethods, closable } from '../../base/public-calls.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
+import { withUntracedSteps } from '../../base/tracing.js'
 import { pause } from '../../base/waiting.js'
 import type { Snapshot } from '../snapshot.js'
 import type { ViewFormat } from './format.js'
@@ -32,7 +33,7 @@ const closed = Symbol('closed')
 export class Follower<Value, Key> implements ViewFollower<Value, Key> {
   readonly #source: FollowSource<Value, Key>
   readonly #stop: LinkedSignal
-  readonly #events = closable(this.#follow(), () => this.#stop.abort(closed))
+  readonly #events = closable(withUntracedSteps(this.#follow()), () => this.#stop.abort(closed))
   /** Null until a load is complete. */
   #watch: ViewWatch<Value, Key> | null = null
 
