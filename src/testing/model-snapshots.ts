@@ -65,7 +65,10 @@ export function modelSnapshots({ store, network, call, scan, count }: ModelSnaps
         const holder = {}
         const timeMs = network.nowMs()
         store.snapshots.set(id, { copy: store.copy(), timeMs, holders: new Map([[holder, timeMs + pinGraceMs]]) })
-        const cursor = withCursor ? encodeCursor(modelClusterId, 1, new Map([[0, store.revision]])) : null
+        const positions = new Map([[0, store.revision]])
+        const cursor = withCursor
+          ? encodeCursor({ clusterId: modelClusterId, shards: 1, range, positions, skipped: [] })
+          : null
         return sourceOf({ clusterId: modelClusterId, id, range, cursor, pins: [] }, holder)
       }),
     open: (description) => sourceOf(description, {}),

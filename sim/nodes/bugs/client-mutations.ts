@@ -215,9 +215,9 @@ export const clientMutations: readonly NodeMutation[] = [
       seams.replace(KvClient, 'watch', (watch) => {
         return function (options) {
           if (options?.cursor === undefined) return watch.call(this, options)
-          const { clusterId, shards, positions } = decodeCursor(options.cursor)
+          const { positions, ...rest } = decodeCursor(options.cursor)
           const earlier = new Map([...positions].map(([shard, revision]) => [shard, Math.max(revision - 1, 0)]))
-          return watch.call(this, { ...options, cursor: encodeCursor(clusterId, shards, earlier) })
+          return watch.call(this, { ...options, cursor: encodeCursor({ ...rest, positions: earlier, skipped: [] }) })
         }
       })
     },

@@ -2,7 +2,9 @@
  * Divides a range into pages. A cursor names a gap between two positions and the side of the gap to read, so it stays
  * valid whatever is written or deleted. Its bytes are a checksum, the side, and the first position above the gap.
  *
- * Invariant: a cursor only narrows the range of its call, so a forged cursor reveals nothing outside that range.
+ * Invariants:
+ * 1. A cursor only narrows the range of its call, so a forged cursor reveals nothing outside that range.
+ * 2. The checksum covers the view or index, the order and the range. In another range, the gap would skip entries.
  */
 import { fnv1aOfLatin1, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -70,8 +72,10 @@ export async function readPage<Value, Key>(
 ): Promise<Page<ViewEntry<Value, Key>>> {
   if (!Number.isSafeInteger(limit) || limit < 1)
     throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 1, got ${describe(limit)}`)
-  const scope = `${reverse ? '-' : '+'}${listing.scope}`
-  const cursor = text ? decodeCursor(scope, text) : undefined
+  const order = `${reverse ? '-' : '+'}${listing.scope}`
+  const scope = JSON.stringify([order, listing.gte, listing.lt])
+  // The cursors of releases up to 0.4.0 do not cover their range, and applications may have stored them.
+  const cursor = text ? decodeCursor([scope, order], text) : undefined
   const isDescending = cursor?.isDescending ?? reverse
   const { gte, lt } = rangeBeyond(cursor, listing)
 
@@ -119,12 +123,12 @@ function encodeCursor(scope: string, { isDescending, gap }: Cursor): string {
   return bytes.toString('base64url')
 }
 
-function decodeCursor(scope: string, text: string): Cursor {
+function decodeCursor(scopes: readonly string[], text: string): Cursor {
   const bytes = toLatin1(Buffer.from(text, 'base64url'))
   const cursor = { isDescending: bytes[4] === '<', gap: bytes.slice(5) }
-  if (encodeCursor(scope, cursor) === text) return cursor
+  if (scopes.some((scope) => encodeCursor(scope, cursor) === text)) return cursor
   throw new InvalidArgumentError(
-    'The cursor is corrupt, or belongs to another view, index or order: pass the `next` or `previous` of a page, with the same `reverse`',
+    'The cursor is corrupt, or belongs to another view, index, range or order: pass the `next` or `previous` of a page, with the same range and `reverse`',
     'BAD_CURSOR',
   )
 }

@@ -150,7 +150,10 @@ export type ViewWatch<Value, Key = string> = Omit<Watch, typeof Symbol.asyncIter
 
 /** Options of `view.follow()`: those of a watch. */
 export type FollowOptions<Key = string> = Omit<ViewWatchOptions<Key>, 'cursor'> & {
-  /** Resumes after the `cursor` of an earlier follower of the same range. Default: start with a load. */
+  /**
+   * Resumes after the `cursor` of an earlier follower, whose range must contain this one (`BAD_CURSOR`). Default: start
+   * with a load.
+   */
   readonly cursor?: string | null | undefined
 }
 
@@ -222,7 +225,7 @@ export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
   ): AsyncIterable<Entry>
   /**
    * Reads one page of the entries that `scan` would return. Rejects with InvalidArgumentError `BAD_CURSOR` if the
-   * cursor is corrupt, or belongs to another index or order.
+   * cursor is corrupt, or belongs to another index, range or order.
    *
    * @example
    * const { entries, next } = await users.indexes.city.page({ prefix: 'London', limit: 20 })

@@ -1,19 +1,22 @@
 /**
- * Encodes and decodes watch cursors. A cursor is a string that an application can store to resume a watch. It holds one
- * revision for each shard of the watched range (docs/internals/kv-protocol.md).
+ * Encodes and decodes watch cursors. A cursor is a string that an application can store to resume a watch. It holds the
+ * watched range, and one revision for each of its shards (docs/internals/kv-protocol.md).
  *
- * Invariant: a cursor is accepted only if it is complete, intact and from this cluster. Otherwise a watch could
- * silently miss or repeat events.
+ * Invariant: a cursor is accepted only if it is complete, intact, from this cluster, and for a range that contains
+ * the new one. Otherwise a watch could silently miss or repeat events.
  */
 import { crc32 } from 'node:zlib'
+import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { encloses, isEmptyRange, type TextRange } from '../../kv/footprint.js'
+import { shardsOfRange } from '../../kv/sharding.js'
 
-/** Version 2 adds the skipped revisions. A cursor without any has version 1. */
-const cursorVersion = 2
+/** Version 2 added the skipped revisions, and version 3 the range. */
+const cursorVersion = 3
 const clusterIdBytes = 8
-/** Longer strings are rejected without decoding. This is far more than the largest cluster needs. */
-const maxCursorLength = 128 * 1024
+/** Longer strings are rejected without decoding. This is far more than the largest cluster and keys need. */
+const maxCursorLength = 512 * 1024
 
 /** For each shard, the revision up to which all events have been delivered. */
 export type Positions = ReadonlyMap<number, number>
@@ -21,19 +24,10 @@ export type Positions = ReadonlyMap<number, number>
 /** The revisions after the positions whose events are not delivered, because a snapshot has shown them already. */
 export type SkippedRevisions = readonly (readonly [shard: number, revision: number])[]
 
-/** `clusterId` is hexadecimal. */
-export function encodeCursor(
-  clusterId: string,
-  shards: number,
-  positions: Positions,
-  skipped: SkippedRevisions = [],
-): string {
+export function encodeCursor({ clusterId, shards, range, positions, skipped }: Cursor): string {
   const ahead = skipped.filter(([shard, revision]) => revision > (positions.get(shard) ?? revision))
-  const writer = new Writer(32 + positions.size * 6)
-    .u8(ahead.length === 0 ? 1 : cursorVersion)
-    .raw(Buffer.from(clusterId, 'hex'))
-    .varint(shards)
-    .varint(positions.size)
+  const writer = new Writer(32 + positions.size * 6).u8(cursorVersion).raw(Buffer.from(clusterId, 'hex')).varint(shards)
+  writeBounds(writer, range).varint(positions.size)
   let previousShard = 0
   for (const [shard, revision] of [...positions].sort(([left], [right]) => left - right)) {
     writer.varint(shard - previousShard).varint(revision)
@@ -44,11 +38,32 @@ export function encodeCursor(
   return Buffer.from(writer.view()).toString('base64url')
 }
 
+/** The bounds usually differ only in their last bytes, so their common prefix is written once. */
+function writeBounds(writer: Writer, { gte, lt }: TextRange): Writer {
+  writer.varint(gte.length).latin1(gte)
+  if (lt === null) return writer.varint(0)
+  let common = 0
+  while (common < lt.length && lt[common] === gte[common]) common++
+  return writer
+    .varint(common + 1)
+    .varint(lt.length - common)
+    .latin1(lt.slice(common))
+}
+
+function readBounds(reader: Reader): TextRange {
+  const readString = () => toLatin1(reader.raw(reader.varint()))
+  const gte = readString()
+  const common = reader.varint() - 1
+  return { gte, lt: common < 0 ? null : gte.slice(0, common) + readString() }
+}
+
 export interface Cursor {
   /** The id of the cluster that issued the cursor, in hexadecimal. */
   readonly clusterId: string
   /** That cluster's number of shards. */
   readonly shards: number
+  /** The keys for which the positions hold. A cursor before version 3 does not say, and counts as one of all keys. */
+  readonly range: TextRange
   readonly positions: Positions
   readonly skipped: SkippedRevisions
 }
@@ -57,6 +72,16 @@ export interface Cursor {
 export function checkIssuer(cursor: Cursor, clusterId: string, shards: number): void {
   if (cursor.clusterId !== clusterId) throw badCursor(`it belongs to cluster ${cursor.clusterId}`)
   if (cursor.shards !== shards) throw badCursor(`it is for a different number of shards than this cluster's ${shards}`)
+}
+
+/**
+ * Throws InvalidArgumentError with the code `BAD_CURSOR` unless a watch of this range can resume from the cursor. The
+ * positions have moved past the events of all other keys without delivering them.
+ */
+export function checkCovers({ shards, range, positions }: Cursor, wanted: TextRange): void {
+  const isWithin = isEmptyRange(wanted) || encloses(range, wanted)
+  if (!isWithin || !shardsOfRange(wanted, shards).every((shard) => positions.has(shard)))
+    throw badCursor('it was created for a range that does not contain this one. Start again without a cursor')
 }
 
 /** Throws InvalidArgumentError, with the code `BAD_CURSOR` if the string is not a valid cursor. */
@@ -75,6 +100,7 @@ export function decodeCursor(cursor: string): Cursor {
       throw badCursor(`its version is ${version}, but this release supports versions up to ${cursorVersion}`)
     const clusterId = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
     const shards = reader.varint()
+    const range = version < 3 ? { gte: '', lt: null } : readBounds(reader)
     const positions = new Map<number, number>()
     let shard = 0
     for (let left = reader.count(2); left > 0; left--) {
@@ -84,12 +110,12 @@ export function decodeCursor(cursor: string): Cursor {
     const skipped: [number, number][] = []
     while (version > 1 && reader.remaining > 0) skipped.push([reader.varint(), reader.varint()])
     reader.end()
-    return { clusterId, shards, positions, skipped }
+    return { clusterId, shards, range, positions, skipped }
   } catch (cause) {
     throw cause instanceof InvalidArgumentError ? cause : badCursor('it is corrupt', cause)
   }
 }
 
-export function badCursor(reason: string, cause?: unknown): InvalidArgumentError {
+function badCursor(reason: string, cause?: unknown): InvalidArgumentError {
   return new InvalidArgumentError(`The cursor cannot be used here: ${reason}`, 'BAD_CURSOR', { cause })
 }

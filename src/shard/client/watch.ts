@@ -18,10 +18,10 @@ import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import { checkRangeOptions } from '../../kv/calls/ranges.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
+import { textRangeOf } from '../../kv/footprint.js'
 import type { DecodingWatch, WatchChange, WatchDecoder, WatchEvent, WatchOptions } from '../../kv/kv.js'
-import { shardOfRange } from '../../kv/sharding.js'
 import { listenForAbort } from './operations.js'
-import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
+import { type Cursor, checkCovers, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
 import type { WatchSubscriber } from './watch-types.js'
 
@@ -64,6 +64,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   isConsumerDone = false
   readonly #hub: WatchHub
   readonly #cluster: WatchCluster
+  readonly #range: KeyRange
   /** The cursor from which the watch resumes, if any. */
   readonly #start: Cursor | null
   /** The shards of the watched range, by group. Empty until the node has joined its cluster. */
@@ -96,10 +97,10 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     checkRangeOptions(options)
     this.#hub = hub
     this.#cluster = cluster
+    this.#range = range
     this.#start = options.cursor === undefined ? null : decodeCursor(options.cursor)
     if (cluster.joined === null) this.#checkIssuer()
-    if (this.#start !== null && !covers(this.#start, range))
-      throw badCursor('it was created for a range that does not contain this one')
+    if (this.#start !== null) checkCovers(this.#start, textRangeOf(range))
     this.#unregister = hub.open(this, range, options.bookmarks ?? false)
     this.ready = new Promise((resolve, reject) => {
       this.#resolveReady = resolve
@@ -155,7 +156,13 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
 
   #encode(positions: ReadonlyMap<number, number>): string {
     const { clusterId = this.#cluster.clusterId(), shards = this.#hub.source.shards() } = this.#start ?? {}
-    return encodeCursor(clusterId, shards, positions, this.#start?.skipped)
+    return encodeCursor({
+      clusterId,
+      shards,
+      range: textRangeOf(this.#range),
+      positions,
+      skipped: this.#start?.skipped ?? [],
+    })
   }
 
   #positions(): Map<number, number> {
@@ -442,11 +449,3 @@ const changesOf = ({ events }: Transaction): WatchChange[] =>
   events.map((event, at) => publicEventOf(event, at === events.length - 1))
 
 const sizeOf = ({ key, valueBytes }: HistoryEvent): number => key.length + valueBytes + eventOverheadBytes
-
-/** Whether a cursor has a position for each shard that may contain keys of a range. */
-function covers({ shards, positions }: Cursor, { gte, lt }: KeyRange): boolean {
-  const onlyShard = shardOfRange(gte, lt, shards)
-  if (onlyShard !== undefined) return positions.has(onlyShard)
-  for (let shard = 0; shard < shards; shard++) if (!positions.has(shard)) return false
-  return true
-}

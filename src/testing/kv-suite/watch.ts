@@ -217,11 +217,9 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       while (cursor === start) cursor = await takeBookmark(watch)
       assert.equal(watch.cursor, cursor)
       await watch.close()
-      const resumed = kv.watch({ prefix: key('{s}'), cursor })
       await kv.put(key('{s}k'), 'now')
-      const seen: string[] = []
-      while (!seen.includes('{s}k=now')) seen.push(...(await takeFormatted(context, resumed, 1)))
-      assert(seen.length < 4, 'Resuming from the bookmark repeated all of the writes before it')
+      const resumed = kv.watch({ key: key('{s}k'), cursor })
+      assert.deepEqual(await takeFormatted(context, resumed, 1), ['{s}k=now'])
       await resumed.close()
     })
 
@@ -350,6 +348,28 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       }
       const good = kv.watch({ key: key('k'), cursor })
       await good.close()
+    })
+
+    test('resumes from a cursor only within the range of that cursor', async (context) => {
+      const { kv, key } = context
+      const first = kv.watch({ prefix: key('books/') })
+      await first.ready
+      const { cursor } = first
+      await first.close()
+      const isBadCursor = (error: unknown) => error instanceof InvalidArgumentError && error.code === 'BAD_CURSOR'
+      for (const range of [
+        {},
+        { prefix: key('') },
+        { prefix: key('games/') },
+        { gte: key('books/') },
+        { key: key('a') },
+      ])
+        assert.throws(() => kv.watch({ ...range, cursor }), isBadCursor, JSON.stringify(range))
+      await kv.put(key('books/1'), 'Emma')
+      const narrower = kv.watch({ prefix: key('books/1'), cursor })
+      assert.deepEqual(await takeFormatted(context, narrower, 1), ['books/1=Emma'])
+      assert.throws(() => kv.watch({ prefix: key('books/'), cursor: narrower.cursor }), isBadCursor)
+      await narrower.close()
     })
 
     test('emits the events of a transaction together, with no cursor between them', async (context) => {

@@ -7,6 +7,7 @@ import { encodeParts } from '../../../src/kv/views/key-parts.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { ModelKV, openMemory } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { collect, failureOf, keysOf, useStores } from './support.js'
 
 describe('views', () => {
@@ -298,20 +299,27 @@ describe('views', () => {
       expect(valuesOf(await view.page({ cursor: next }))).to.deep.equal([3])
     })
 
-    it('stay within their range, whichever range the cursor is from', async () => {
-      const view = new ModelKV({ runtime: systemRuntime })
-        .view<number>('view/')
-        .withKeyParts<[number]>()
-        .withIndex('value', (value) => value)
-      for (let value = 0; value < 10; value++) await view.put([value], value)
-      const pagers = [
-        (options: PageOptions<[number]>) => view.page(options),
-        (options: PageOptions<[number]>) => view.indexes.value.page(options as PageOptions<never>),
-      ]
-      const cases = fc.tuple(fc.constantFrom(...pagers), fc.integer({ min: 1, max: 9 }), fc.boolean())
-      const property = fc.asyncProperty(cases, async ([read, limit, reverse]) => {
-        const { next } = await read({ limit, reverse })
-        const { previous } = await read({ cursor: next, reverse })
+    it('accept a cursor of 0.4.0, and stay within their range, whichever range it is from', async function () {
+      const pagersOf = async (kv: ModelKV) => {
+        const view = kv
+          .view<number>('view/')
+          .withKeyParts<[number]>()
+          .withIndex('value', (value) => value)
+        for (let value = 0; value < 10; value++) await view.put([value], value)
+        return [
+          (options: PageOptions<[number]>) => view.page(options),
+          (options: PageOptions<[number]>) => view.indexes.value.page(options as PageOptions<never>),
+        ]
+      }
+      const build = await releasedBuild(this, releaseCommits['0.4.0'])
+      const released = await build.load<{ ModelKV: typeof ModelKV }>('testing/model-kv.js')
+      const issuers = await pagersOf(new released.ModelKV({ runtime: systemRuntime }))
+      const pagers = await pagersOf(new ModelKV({ runtime: systemRuntime }))
+      const cases = fc.tuple(fc.constantFrom(0, 1), fc.integer({ min: 1, max: 9 }), fc.boolean())
+      const property = fc.asyncProperty(cases, async ([at, limit, reverse]) => {
+        const [issue, read] = [issuers[at]!, pagers[at]!]
+        const { next } = await issue({ limit, reverse })
+        const { previous } = await issue({ cursor: next, reverse })
         const [after, before] = await Promise.all(
           [next, previous].map(async (cursor) => valuesOf(await read({ gte: [4], lte: [6], cursor, reverse }))),
         )
@@ -320,15 +328,20 @@ describe('views', () => {
       await fc.assert(property, { numRuns: 60 })
     })
 
-    it('refuse a corrupt cursor, one of another view, index or order, and a bad limit', async () => {
+    it('refuse a corrupt cursor, one of another view, index, range or order, and a bad limit', async () => {
       const view = stores.local.view<number>(stores.prefix).withIndex('value', (value) => value)
       for (const value of [1, 2]) await view.put(`${value}`, value)
       const cursor = (await view.page({ limit: 1 })).next!
+      const ofBound = (await view.page({ gte: '1', limit: 1 })).next
+      const ofIndex = (await view.indexes.value.page({ lt: 9, limit: 1 })).next
       const calls = [
         ...[cursor.slice(0, -1), `${cursor}A`, `${cursor} `, '!', encodeParts('1')].map((bad) =>
           view.page({ cursor: bad }),
         ),
         view.page({ cursor, reverse: true }),
+        view.page({ cursor, prefix: '2' }),
+        view.page({ cursor: ofBound }),
+        view.indexes.value.page({ cursor: ofIndex, lt: 10 }),
         view.indexes.value.page({ cursor }),
         stores.local.view('other/').page({ cursor }),
       ]
@@ -336,6 +349,22 @@ describe('views', () => {
       for (const limit of [0, -1, 1.5, Number.NaN, Number.POSITIVE_INFINITY])
         expect((await failureOf(view.page({ limit }))).message).to.include('`limit`')
     })
+  })
+
+  it('refuse the cursor of a follower or snapshot for a wider range, and resume a narrower one', async () => {
+    const kv = stores.local
+    const view = kv.view<string>(stores.prefix)
+    await using snapshot = await kv.snapshot({ prefix: `${stores.prefix}books/`, withCursor: true })
+    await using first = view.follow({ prefix: 'books/' })
+    for await (const { type } of first) if (type === 'loaded') break
+    await view.put('books/1', 'Emma')
+    for (const { cursor } of [snapshot, first]) {
+      expect(() => view.follow({ cursor }))
+        .to.throw()
+        .with.property('code', 'BAD_CURSOR')
+      await using narrower = view.follow({ key: 'books/1', cursor })
+      expect((await narrower[Symbol.asyncIterator]().next()).value).to.include({ type: 'put', value: 'Emma' })
+    }
   })
 
   it('have types that follow their declarations', () => {

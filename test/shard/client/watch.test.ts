@@ -2,16 +2,19 @@
  * Tests the client side of watches against fake groups whose responses the test scripts: shared polls, buffering,
  * ordering, positions and cursors.
  */
+
 import { expect } from 'chai'
 import { CompactedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import { rangeOf } from '../../../src/kv/calls/ranges.js'
 import { HistoryMissingError, type WatchRequest, type WatchSection } from '../../../src/kv/codec/watch-protocol.js'
+import type { TextRange } from '../../../src/kv/footprint.js'
 import type { WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
 import { checkIssuer, decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { fc } from '../../support/fast-check.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 
 const clusterId = '0123456789abcdef'
 const shards = 4
@@ -103,6 +106,8 @@ async function take(watch: WatchStream, count: number): Promise<string[]> {
   return names
 }
 
+const cursorOf = (shards: number, positions: Map<number, number>, range: TextRange = { gte: '', lt: null }) =>
+  encodeCursor({ clusterId, shards, range, positions, skipped: [] })
 const positionsOf = (cursor: string) => [...decodeCursor(cursor).positions.values()]
 
 describe('WatchStream', () => {
@@ -281,7 +286,7 @@ describe('WatchStream', () => {
     const good = groups.watch({ prefix: 's0' })
     await groups.beginAll()
     const waiting = await groups.next(1)
-    const cursor = encodeCursor(clusterId, shards, new Map([0, 1, 2, 3].map((shard) => [shard, shard === 0 ? 9 : 0])))
+    const cursor = cursorOf(shards, new Map([0, 1, 2, 3].map((shard) => [shard, shard === 0 ? 9 : 0])))
     const ahead = groups.watch({ cursor })
     await groups.begin(1)
     waiting.answer([])
@@ -337,8 +342,7 @@ describe('WatchStream', () => {
   it('polls from each position in turn while watches are far apart, and skips no event of any', async () => {
     const groups = new Groups()
     const cursorAt = (revision: number) =>
-      encodeCursor(
-        clusterId,
+      cursorOf(
         shards,
         new Map([
           [0, revision],
@@ -403,7 +407,7 @@ describe('watch cursors', () => {
     })
     fc.assert(
       fc.property(positions, fc.nat(), (entries, at) => {
-        const cursor = encodeCursor(clusterId, 4001, new Map(entries))
+        const cursor = cursorOf(4001, new Map(entries))
         expect([...decodeCursor(cursor).positions]).to.deep.equal(entries.sort(([left], [right]) => left - right))
         const place = at % cursor.length
         const other = cursor[place] === 'x' ? 'y' : 'x'
@@ -419,9 +423,32 @@ describe('watch cursors', () => {
     )
   })
 
+  it('of 0.4.0 are accepted, and the cursors that follow them have a range', async function () {
+    const build = await releasedBuild(this, releaseCommits['0.4.0'])
+    const released = await build.load<{ encodeCursor(...parts: unknown[]): string }>('shard/client/watch-cursor.js')
+    const positions = new Map([0, 1, 2, 3].map((shard) => [shard, 5]))
+    for (const skipped of [[], [[1, 7]]]) {
+      const watch = new Groups().watch({
+        cursor: released.encodeCursor(clusterId, shards, positions, skipped),
+        prefix: 'a',
+      })
+      expect(decodeCursor(watch.cursor)).to.deep.include({ positions, skipped, range: { gte: 'a', lt: 'b' } })
+      await watch.close()
+    }
+  })
+
+  it('keep the bounds of their range', () => {
+    const bound = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', '\xff'), maxLength: 5 })
+    fc.assert(
+      fc.property(bound, fc.option(bound), (gte, lt) => {
+        expect(decodeCursor(cursorOf(shards, new Map(), { gte, lt })).range).to.deep.equal({ gte, lt })
+      }),
+    )
+  })
+
   it('are rejected unless they cover all shards of the range', () => {
     const groups = new Groups()
-    const cursor = encodeCursor(clusterId, shards, new Map([[1, 5]]))
+    const cursor = cursorOf(shards, new Map([[1, 5]]))
     expect(() => groups.watch({ cursor })).to.throw(InvalidArgumentError, 'range')
   })
 })

@@ -51,7 +51,7 @@ export class ClusterSnapshots implements SnapshotBackend {
     const { clusterId } = router.map
     const positions = new Map([...reports.values()].flatMap(({ revisions }) => revisions))
     const skipped = [...reports.values()].flatMap(({ resolved }) => resolved)
-    const cursor = withCursor ? encodeCursor(clusterId, router.shards, positions, skipped) : null
+    const cursor = withCursor ? encodeCursor({ clusterId, shards: router.shards, range, positions, skipped }) : null
     const pins = [...reports].map(
       ([group, { index, revisions }]) => [group, index, revisions.map(([shard]) => shard)] as const,
     )
