@@ -1,6 +1,6 @@
 /**
  * CallWindow is admission control for calls that consist of several requests. Without it, the calls of a burst advance
- * side by side, and reach their deadline together.
+ * side by side, and reach their deadline together. store-work.ts limits the number of calls.
  *
  * Invariants:
  * 1. Only the first request of a call waits, so calls that have begun finish first.
@@ -9,14 +9,12 @@
  *    full window, and a call that succeeds quickly removes those that have waited far longer.
  * 4. Calls with the same key are admitted in their order.
  */
-import { OverloadedError } from './errors.js'
 import { getOrCreate } from './get-or-create.js'
 import type { Cancel, Runtime } from './runtime.js'
 
 const minSize = 16
 const firstSize = 64
 const maxSize = 1024
-const maxWaitingCalls = 100_000
 const probeIntervalMs = 100
 /** The window shrinks while calls spend more than this part of their timeout on the store. */
 const slowPart = 1 / 8
@@ -25,7 +23,7 @@ const stuckFactor = 4
 
 /** One call's use of the window. */
 export interface WindowCall {
-  /** Returns null if the call need not wait. Throws OverloadedError if too many calls are waiting. */
+  /** Returns null if the call need not wait. */
   admit(): Promise<void> | null
   /** Sends a request, once the call is admitted. */
   send<Result>(request: () => Promise<Result>): Promise<Result>
@@ -167,8 +165,6 @@ export class CallWindow {
   }
 
   #enqueue(call: Call): Promise<void> {
-    if (this.#waitingCalls >= maxWaitingCalls)
-      throw new OverloadedError(`Too many pending calls (${maxWaitingCalls}): wait for some to finish, then retry`)
     this.#waiting.add(call)
     if (call.key !== undefined) getOrCreate(this.#waitingByKey, call.key, () => new Set()).add(call)
     this.#cancelProbe ??= this.#runtime.schedule(probeIntervalMs, () => this.#probe())

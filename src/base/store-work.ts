@@ -1,9 +1,14 @@
 /**
  * StoreWork lists the application's work that runs on one store: the functions of locks, queue workers and undos.
- * Those layers know only the store's `kv`, so this is how a shutdown finds them.
+ * Those layers know only the store's `kv`, so this is how a shutdown finds them. It also limits the pending calls.
  *
- * Invariant: an entry stays until its outcome is stored, that is, until its lock is released or its jobs are settled.
+ * Invariants:
+ * 1. An entry stays until its outcome is stored, that is, until its lock is released or its jobs are settled.
+ * 2. A call counts against its limit before it allocates its state, and until it has ended.
+ * 3. The steps of a call do not count as further calls in its own limit, because a burst would then fail as a whole.
  */
+import { getHeapStatistics } from 'node:v8'
+import { OverloadedError } from './errors.js'
 import { sharedAcrossReloads } from './package-files.js'
 import { sharedController } from './signals.js'
 import { Waiters } from './waiting.js'
@@ -22,7 +27,70 @@ export interface StoppableWorker {
   close(options: { readonly signal: AbortSignal }): Promise<void>
 }
 
+/** A call takes 7 to 12 KB, so a limit that is full takes about a third of the heap. */
+const heapBytesPerCall = 32 * 1024
+export const maxCalls = Math.min(Math.floor(getHeapStatistics().heap_size_limit / heapBytesPerCall), 100_000)
+export const maxHeldBytes = 128 * 1024 * 1024
+
+/**
+ * Limits the memory of calls that consist of several requests. The limit on pending operations does not see such a call,
+ * or its copies of values, while the call waits for its turn or for an earlier request.
+ */
+export class CallLimit {
+  readonly #subject: string
+  #calls = 0
+  #bytes = 0
+
+  constructor(subject: string) {
+    this.#subject = subject
+  }
+
+  /** Throws OverloadedError, and then counts nothing. */
+  add(calls: number, bytes: number): void {
+    if (this.#calls + calls > maxCalls) throw this.#refusal(`${maxCalls} calls`)
+    if (this.#bytes + bytes > maxHeldBytes) throw this.#refusal(`${maxHeldBytes} bytes`)
+    this.#calls += calls
+    this.#bytes += bytes
+  }
+
+  remove(calls: number, bytes: number): void {
+    this.#calls -= calls
+    this.#bytes -= bytes
+  }
+
+  /**
+   * Counts `work` while it runs. It throws the refusal synchronously: a caller that awaited a rejection would keep its
+   * copies until the whole burst has been started.
+   */
+  during<Result>(calls: number, bytes: number, work: () => Promise<Result>): Promise<Result> {
+    this.add(calls, bytes)
+    return this.#removeAfter(calls, bytes, work)
+  }
+
+  async #removeAfter<Result>(calls: number, bytes: number, work: () => Promise<Result>): Promise<Result> {
+    try {
+      return await work()
+    } finally {
+      this.remove(calls, bytes)
+    }
+  }
+
+  #refusal(limit: string): OverloadedError {
+    return new OverloadedError(
+      `Too many pending ${this.#subject} (the limit is ${limit}): wait for some to finish, then retry`,
+    )
+  }
+}
+
 export class StoreWork {
+  readonly limits = {
+    /** Transactions, lock acquisitions, and changes of queue jobs. */
+    transactions: new CallLimit('transactions, lock acquisitions and changes of jobs'),
+    /** Updates, indexed writes, new queue jobs and other writes that wait before their request or transaction. */
+    writes: new CallLimit('writes'),
+    /** Waits for the results of queue jobs. They must not displace the calls of the workers that they wait for. */
+    results: new CallLimit('waits for results'),
+  }
   readonly functions = new Set<LockFunction>()
   readonly workers = new Set<StoppableWorker>()
   /** The number of running calls of `undoOutput`, which no other node would finish. */
@@ -36,6 +104,8 @@ export class StoreWork {
   isShuttingDown = false
   /** The store's default timeout, for the waits of the layers above it. */
   requestTimeoutMs = 10_000
+  /** The store's limits, for the layers that convert a batch. An application's wrapper of a store reveals none. */
+  batchLimits: { readonly maxBatchOperations: number; readonly maxBatchBytes: number } | undefined
 }
 
 const works = sharedAcrossReloads('works', new WeakMap<object, StoreWork>())

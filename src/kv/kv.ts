@@ -80,7 +80,7 @@ export interface ReadOptions extends WaitOptions {
   readonly consistency?: ReadConsistency | undefined
   /**
    * Called with the log position that each response reflects, before the read resolves: once for a `get`, and at least
-   * once per group for a `scan`.
+   * once per group for a `getMany` or a `scan`.
    */
   readonly onPosition?: ((position: ReadPosition) => void) | undefined
 }
@@ -269,7 +269,7 @@ export interface WatchOptions {
   readonly lte?: KeyLike | undefined
   /**
    * Resumes where an earlier watch stopped. Pass the `cursor` of that watch, of a bookmark, a snapshot or a
-   * CompactedError. The new range may differ from the earlier one, but must lie within it. Default: start from now.
+   * CompactedError. The range must be the same as the earlier one, or lie within it. Default: start from now.
    */
   readonly cursor?: string | undefined
   /**
@@ -470,9 +470,12 @@ export interface KV {
    */
   get(key: KeyLike, options?: ReadOptions): Promise<KeyValue | undefined>
   /**
-   * Reads several keys, and resolves to their entries in the same order, with undefined for an absent key. Each key is
-   * read as by `get`, and only a transaction or a snapshot reads all of them at the same point in time.
+   * Reads several keys, and resolves to their entries in the same order, with undefined for an absent key. The entries
+   * show one point in time during the call, in whichever shards the keys are, so they include all or none of the writes
+   * of a transaction or batch. With `consistency: 'stale'`, each key is read by itself instead.
    *
+   * @throws InvalidArgumentError `TOO_MANY_OPERATIONS` for more than 100,000 keys, and `BATCH_TOO_LARGE` if the keys
+   * have more than 64 MiB.
    * @example
    * const [ada, bob] = await kv.getMany(['users/ada', 'users/bob'])
    */

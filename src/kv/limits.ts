@@ -45,7 +45,7 @@ export const defaultLimits: Limits = {
   maxPageBytes: 512 * 1024,
 }
 
-const maxLimits: Limits = {
+export const maxLimits: Limits = {
   maxKeyBytes: 65_536,
   maxValueBytes: 16 * 1024 * 1024,
   maxBatchOperations: 65_536,
@@ -53,6 +53,9 @@ const maxLimits: Limits = {
   maxPageEntries: 100_000,
   maxPageBytes: 4 * 1024 * 1024,
 }
+
+/** The limits on the operations that wait in one node. A `getMany` is one operation for each key. */
+export const pendingLimits = { maxWaitingOperations: 100_000, maxWaitingBytes: 64 * 1024 * 1024 } as const
 
 /** An `update` of one value needs a condition, a write and a read. */
 const minBatchOperations = 3

@@ -1,10 +1,11 @@
 /**
  * Divides a store into partitions: the parts that become unavailable independently of each other. A scan of the whole
  * store waits for every group, so a layer that must keep working while one group is down reads each partition by itself.
+ * `getEach` likewise reads keys without making their groups agree on a point in time.
  *
  * Invariant: the partitions of one call cover every key exactly once, even if shards move while they are read.
  */
-import type { KeyValue, KV, ScanOptions } from './kv.js'
+import type { KeyLike, KeyValue, KV, ReadOptions, ScanOptions } from './kv.js'
 
 export interface Partition {
   /** Identifies the partition across calls. In a cluster, it is the id of a group. */
@@ -33,4 +34,16 @@ export function partitionOf(kv: KV & Partial<Partitioned>, key: string): Partiti
 
 function wholeStore(kv: KV): Partition {
   return { id: -1, scan: (options) => kv.scan(options), count: (options) => kv.count(options) }
+}
+
+/** The name of a store's getter for a `getMany` that may read its keys at different points in time. */
+export const separateReads = Symbol.for('quorate.separateReads')
+
+/** Reads many keys for code that judges each key by itself, and need not pay for a single point in time. */
+export function getEach(
+  kv: Pick<KV, 'getMany'> & { readonly [separateReads]?: KV['getMany'] },
+  keys: readonly KeyLike[],
+  options: ReadOptions,
+): Promise<(KeyValue | undefined)[]> {
+  return kv[separateReads]?.(keys, options) ?? kv.getMany(keys, options)
 }

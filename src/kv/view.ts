@@ -18,6 +18,7 @@ import { checkArgument, checkOptions, takeOptions } from '../base/options/option
 import { publicMethods } from '../base/public-calls.js'
 import { runtimeOf } from '../base/runtime.js'
 import { workOf } from '../base/store-work.js'
+import { BatchSize } from './calls/batch-size.js'
 import { stepOptions, withCopiedFence } from './calls/kv-conveniences.js'
 import { checkRangeOptions } from './calls/ranges.js'
 import { changedInPlaceError } from './calls/update-rules.js'
@@ -402,7 +403,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     return this.#format.decodeFound(await this.#kv.get(this.#format.keyOf(key), options))
   }
 
-  /** Like `kv.getMany`: reads several keys, and resolves to their entries in the same order. */
+  /** Like `kv.getMany`: reads several keys at one point in time, and resolves to their entries in the same order. */
   async getMany(keys: readonly Key[], options?: ReadOptions): Promise<(ViewEntry<Value, Key> | undefined)[]> {
     const entries = await this.#kv.getMany(this.#format.keysOf(keys), options)
     return entries.map((entry) => this.#format.decodeFound(entry))
@@ -486,9 +487,11 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
       const given = current.map((entry) => this.#format.decodeFound(entry))
       const values = await change([...given])
       checkArgument('the result of change', values, list)
-      return Array.from(values, (value, at) => this.#encodeChange(value, current[at], given[at], change))
+      const size = BatchSize.for(this.#kv, values.length)
+      return Array.from(values, (value, at) => size.add(this.#encodeChange(value, current[at], given[at], change)))
     }
-    const own = keys.map((key) => this.#format.keyOf(key))
+    const keySize = BatchSize.for(this.#kv, keys.length)
+    const own = keys.map((key) => keySize.add(this.#format.keyOf(key)))
     return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
   }
 
@@ -512,10 +515,12 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     options?: FenceOptions & LifetimeOptions,
   ): ReturnType<KV['batch']> {
     checkArgument('operations', operations, list)
+    const size = BatchSize.for(this.#kv, operations.length)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)
       const { put, delete: deleted, value } = operation as Partial<ViewPut<Input, Key> & { delete: Key }>
-      if (put !== undefined) return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Input) }
+      if (put !== undefined)
+        return { ...operation, put: this.#format.keyOf(put), value: size.add(this.encode(value as Input)) }
       // The store reports an operation that is neither a put nor a delete.
       return deleted === undefined
         ? (operation as BatchOperation)
@@ -570,7 +575,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
 
   /**
    * Reads one page of the view, or of a range within it. Rejects with InvalidArgumentError `BAD_CURSOR` if the cursor
-   * is corrupt, or belongs to another view or order. A cursor never leads outside the range of the call.
+   * is corrupt, or belongs to another view, range or order. A cursor never leads outside the range of the call.
    *
    * @example
    * const first = await users.page({ limit: 1 })

@@ -197,6 +197,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     checkTimeout(timeoutMs)
     this.#closed.signal.throwIfAborted()
     if (signal?.aborted) throw signal.reason
+    const limit = workOf(this.#context.kv).limits.transactions
+    limit.add(1, 0)
 
     const { runtime } = this.#context
     const stop = new Interrupt(signal, this.#closed.signal, this.#work.granting.signal)
@@ -226,6 +228,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       waits = held === null ? metrics.waits.busy : metrics.waits.acquired
       return held
     } finally {
+      limit.remove(1, 0)
       metrics.waiting--
       waits.record(runtime.nowMs() - startedMs)
       cancelTimeout?.()

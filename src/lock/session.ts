@@ -210,8 +210,9 @@ export class Session {
       const handles = [...this.handles]
       if (handles.length === 0) continue
       try {
-        const keys = handles.map(({ key }) => key)
-        const found = await kv.getMany(keys, { signal: this.ended, timeoutMs: this.ttlMs / 6 })
+        // Each lock is judged by itself, so the single point in time of `getMany` is not needed.
+        const options = { signal: this.ended, timeoutMs: this.ttlMs / 6 }
+        const found = await Promise.all(handles.map(({ key }) => kv.get(key, options)))
         this.#setSuspended(false)
         for (const [index, handle] of handles.entries())
           if (found[index]?.revision !== Number(handle.token) && !this.hasEnded && this.handles.has(handle))

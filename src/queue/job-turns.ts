@@ -6,8 +6,7 @@
  * 1. Turns are granted in the order of their calls. They save work, and no edit relies on them to be correct.
  * 2. Waiting for a turn is limited like a request, by the call's signal and timeout.
  */
-
-import { OverloadedError, UnavailableError } from '../base/errors.js'
+import { UnavailableError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
 import { KeyOrder } from '../base/key-order.js'
 import { checkTimeout } from '../base/options/options.js'
@@ -19,24 +18,18 @@ import type { WaitOptions } from '../kv/kv.js'
 import { describeJob } from './errors.js'
 import { publicIdOf, type QueueRecords } from './records.js'
 
-interface StoreTurns {
-  readonly order: KeyOrder
-  waitingEdits: number
-}
-
-const maxWaitingEdits = 100_000
 /** An application may create a Queue object for each call. */
-const turnsByStore = new WeakMap<object, StoreTurns>()
+const turnsByStore = new WeakMap<object, KeyOrder>()
 
 export class JobTurns {
   readonly #records: QueueRecords
   readonly #runtime: Runtime
-  readonly #turns: StoreTurns
+  readonly #order: KeyOrder
 
   constructor(records: QueueRecords, runtime: Runtime) {
     this.#records = records
     this.#runtime = runtime
-    this.#turns = getOrCreate(turnsByStore, records.kv, () => ({ order: new KeyOrder(), waitingEdits: 0 }))
+    this.#order = getOrCreate(turnsByStore, records.kv, () => new KeyOrder())
   }
 
   /** Runs an edit after the earlier edits of the job have ended. Consecutive shared edits run side by side. */
@@ -46,11 +39,13 @@ export class JobTurns {
     options: WaitOptions,
     edit: () => Promise<Result>,
   ): Promise<Result> {
+    const limit = workOf(this.#records.kv).limits.transactions
+    limit.add(1, 0)
     const keys = [{ name: this.#records.prefix + id }]
     const access = mode === 'shared' ? { reads: keys, writes: [] } : { reads: [], writes: keys }
     const turn = createDeferred()
     let isFirst = false
-    const leave = this.#turns.order.enter(access, () => {
+    const leave = this.#order.enter(access, () => {
       isFirst = true
       turn.resolve()
     })
@@ -58,6 +53,7 @@ export class JobTurns {
       if (!isFirst) await this.#wait(id, turn.promise, options)
       return await edit()
     } finally {
+      limit.remove(1, 0)
       leave()
     }
   }
@@ -68,20 +64,16 @@ export class JobTurns {
     checkTimeout('timeoutMs', timeoutMs)
     signal?.throwIfAborted()
     const job = () => describeJob(name, publicIdOf(id))
-    if (this.#turns.waitingEdits >= maxWaitingEdits)
-      throw new OverloadedError(`${maxWaitingEdits} changes of jobs are pending: wait for some to finish, then retry`)
     const reason = () =>
       new UnavailableError(
         `${job()} was not changed, because earlier changes of it took more than ${timeoutMs} ms: retry, or raise \`timeoutMs\``,
         'TIMEOUT',
       )
     const stop = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
-    this.#turns.waitingEdits++
     try {
       await Promise.race([turn, new Promise<void>((resolve) => whenAborted(stop.signal, () => resolve()))])
       stop.signal.throwIfAborted()
     } finally {
-      this.#turns.waitingEdits--
       stop.release()
     }
   }

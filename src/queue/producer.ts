@@ -9,6 +9,7 @@
 
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { workOf } from '../base/store-work.js'
 import { type TraceHeaders, tracing } from '../base/tracing.js'
 import { checkValue } from '../base/values/value-check.js'
 import type { PutOperation, TxnResult } from '../kv/kv.js'
@@ -70,7 +71,12 @@ export class Producer {
   }
 
   /** Writes a job, and resolves to false if it is a duplicate. */
-  async write(job: NewJob, options: AddOptions): Promise<boolean> {
+  write(job: NewJob, options: AddOptions): Promise<boolean> {
+    const bytes = job.operations[0]!.value.length
+    return workOf(this.#records.kv).limits.writes.during(1, bytes, () => this.#write(job, options))
+  }
+
+  async #write(job: NewJob, options: AddOptions): Promise<boolean> {
     const id = storedIdOf(job.id)
     // Most ids are new, and then the job needs no read.
     if (options.transaction === undefined && !options.replace) {

@@ -17,6 +17,7 @@ import { oneLine } from '../base/printable.js'
 import { publicMethods } from '../base/public-calls.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
+import { workOf } from '../base/store-work.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
 import type { Store } from '../kv/store.js'
@@ -221,10 +222,13 @@ export class Queue<Data = unknown, Result = unknown> {
     checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
     const reason = () =>
       new UnavailableError(`${describeJob(this.name, id)} did not end within ${timeoutMs} ms`, 'TIMEOUT')
+    const limit = workOf(this.#kv).limits.results
+    limit.add(1, 0)
     const waiting = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
     try {
       return (await awaitResult(this.#records, this.#runtime, storedIdOf(id), waiting.signal)) as Result
     } finally {
+      limit.remove(1, 0)
       waiting.release()
     }
   }

@@ -4,10 +4,12 @@
  *
  * Invariant: the delayed jobs of a lane cost at most one page, however many there are.
  */
+
 import { asBuffer } from '../base/bytes.js'
 import { isTransient } from '../base/retry.js'
 import type { KeyLike, KeyValue } from '../kv/kv.js'
 import type { Partition } from '../kv/partitions.js'
+import { getEach } from '../kv/partitions.js'
 import { nextStart, readPage } from './pages.js'
 import { type JobKey, parkedPriority, type QueueRecords } from './records.js'
 import type { Rivals } from './rivals.js'
@@ -158,6 +160,6 @@ async function unclaimedOf(request: SearchRequest, started: readonly Candidate[]
   }
   const unclaimed = started.filter(({ id }) => !claimed.has(id))
   const keys = unclaimed.map(({ key }) => key)
-  const jobs = await records.kv.getMany(keys, { signal })
+  const jobs = await getEach(records.kv, keys, { signal })
   return unclaimed.filter(({ revision }, index) => jobs[index]?.revision === revision)
 }

@@ -219,6 +219,7 @@ export class ModelKV implements Store {
       shards: options.shards ?? 64,
     }
     workOf(this).requestTimeoutMs = this.#options.requestTimeoutMs
+    workOf(this).batchLimits = this.#options
     this.#turns = modelTurns(this.#options.runtime)
     this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({

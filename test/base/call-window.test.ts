@@ -69,11 +69,4 @@ describe('CallWindow', () => {
     await runtime.settle(Promise.all(calls))
     expect(order).to.deep.equal([120, 80])
   })
-
-  it('refuses calls beyond its limit', async () => {
-    for (let at = 0; at < 64; at++) void call(1)
-    const admit = () => window.begin(1000, (admitted) => admitted).admit()
-    for (let at = 0; at < 100_000; at++) void admit()
-    expect(admit).to.throw().with.property('code', 'OVERLOADED')
-  })
 })

@@ -23,3 +23,9 @@ export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
 export function copy<Input extends ValueLike | undefined>(input: Input): Input {
   return isBytes(input) ? (Buffer.from(toBytes(input)) as Uint8Array as Input) : input
 }
+
+/** Returns a lower bound on the size of a key or value, without encoding it. It is 0 for any other input. */
+export function leastBytesOf(input: unknown): number {
+  if (typeof input === 'string') return input.length
+  return isBytes(input) ? input.byteLength : 0
+}

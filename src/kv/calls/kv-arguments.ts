@@ -5,6 +5,7 @@
  * Invariants:
  * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
  * 2. The results share no memory with the caller.
+ * 3. Copying stops at a limit, so the size of an argument that is refused does not matter.
  */
 
 import { toLatin1 } from '../../base/bytes.js'
@@ -27,18 +28,36 @@ import type {
   TxnRequest,
   ValueLike,
 } from '../kv.js'
-import type { WriteLimits } from '../limits.js'
+import { pendingLimits, type WriteLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
 import { shardOf } from '../sharding.js'
-import { copyBytes } from './copies.js'
+import { BatchSize } from './batch-size.js'
+import { copyBytes, leastBytesOf } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'
 
 export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array {
+  if (leastBytesOf(key) > maxKeyBytes) throw tooLarge('key', key, maxKeyBytes)
   const bytes = copyBytes(key, 'a key')
   if (bytes.length === 0) throw new InvalidArgumentError('The key is empty', 'EMPTY_KEY')
-  if (bytes.length > maxKeyBytes)
-    throw new InvalidArgumentError(`The key has ${bytes.length} bytes, the limit is ${maxKeyBytes}`, 'KEY_TOO_LARGE')
+  if (bytes.length > maxKeyBytes) throw tooLarge('key', key, maxKeyBytes)
   return bytes
+}
+
+function tooLarge(what: 'key' | 'value', input: KeyLike | ValueLike, limit: number): InvalidArgumentError {
+  const message = `The ${what} has ${Buffer.byteLength(input)} bytes, the limit is ${limit}`
+  return new InvalidArgumentError(message, what === 'key' ? 'KEY_TOO_LARGE' : 'VALUE_TOO_LARGE')
+}
+
+/** Converts the keys of a `getMany`. A call that exceeds the limits of a node by itself could never be served. */
+export function readKeysOf(keys: readonly KeyLike[], limits: WriteLimits): Uint8Array[] {
+  const { maxWaitingOperations, maxWaitingBytes } = pendingLimits
+  if (listOf(keys, 'keys').length > maxWaitingOperations)
+    throw new InvalidArgumentError(
+      `There are ${keys.length} keys, the limit is ${maxWaitingOperations}: read them in several calls, from a snapshot if they must agree`,
+      'TOO_MANY_OPERATIONS',
+    )
+  const size = new BatchSize({ maxBatchOperations: maxWaitingOperations, maxBatchBytes: maxWaitingBytes }, keys.length)
+  return keys.map((key) => size.add(keyBytes(key, limits)))
 }
 
 const printableAscii = /^[ -~]+$/
@@ -50,13 +69,9 @@ export function keyName(key: KeyLike, limits: WriteLimits): string {
 }
 
 export function valueBytes(value: ValueLike, { maxValueBytes }: WriteLimits): Uint8Array {
+  if (leastBytesOf(value) > maxValueBytes) throw tooLarge('value', value, maxValueBytes)
   const bytes = copyBytes(value, 'a value')
-  if (bytes.length > maxValueBytes) {
-    throw new InvalidArgumentError(
-      `The value has ${bytes.length} bytes, the limit is ${maxValueBytes}`,
-      'VALUE_TOO_LARGE',
-    )
-  }
+  if (bytes.length > maxValueBytes) throw tooLarge('value', value, maxValueBytes)
   return bytes
 }
 
@@ -158,17 +173,17 @@ export function transactionOf(
 ): ShardTransaction {
   checkPart(kvShapes.request, request, 'a transaction')
   const { if: compares = [], then = [], else: otherwise = [] } = request
-  const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
-  checkSize(all.length, limits)
+  const count = listOf(compares, 'if').length + listOf(then, 'then').length + listOf(otherwise, 'else').length
+  const counted = counterOf(count, limits)
   const transaction: Transaction = {
     wantsResults: true,
-    compares: compares.map((compare) => conditionOf(compare, limits)),
+    compares: compares.map((compare) => counted(conditionOf(compare, limits))),
     branches: [
-      then.map((operation) => stepOf(operation, limits, defaults)),
-      otherwise.map((operation) => stepOf(operation, limits, defaults)),
+      then.map((operation) => counted(stepOf(operation, limits, defaults))),
+      otherwise.map((operation) => counted(stepOf(operation, limits, defaults))),
     ],
   }
-  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
+  return { shard: shardOfTransaction(transaction, shards), transaction }
 }
 
 /** Validates the operations of a `batch` call and converts them to a transaction. */
@@ -178,15 +193,15 @@ export function batchOf(
   limits: WriteLimits,
   defaults: LifetimeOptions = noOptions,
 ): ShardTransaction {
-  checkSize(operations.length, limits)
+  const counted = counterOf(operations.length, limits)
   const steps = operations.map((operation) => {
     const step = stepOf(operation, limits, defaults)
     if (step.kind === StepKind.get)
       throw new InvalidArgumentError('A batch cannot contain a `get`; use `txn` to read and write together')
-    return step
+    return counted(step)
   })
   const transaction: Transaction = { wantsResults: false, compares: [], branches: [steps, []] }
-  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
+  return { shard: shardOfTransaction(transaction, shards), transaction }
 }
 
 export function listOf<Part>(list: readonly Part[], name: string): readonly Part[] {
@@ -196,14 +211,16 @@ export function listOf<Part>(list: readonly Part[], name: string): readonly Part
   return list
 }
 
-function checkSize(count: number, { maxBatchOperations }: WriteLimits): void {
+/** Checks the number of parts, and returns a function that checks their total size, part by part. */
+function counterOf(count: number, limits: WriteLimits) {
   if (count === 0)
     throw new InvalidArgumentError('The transaction is empty: expected at least one condition or operation')
-  if (count <= maxBatchOperations) return
-  throw new InvalidArgumentError(
-    `There are ${count} conditions and operations, the limit is ${maxBatchOperations}`,
-    'TOO_MANY_OPERATIONS',
-  )
+  const size = new BatchSize(limits, count)
+  return <Part extends KeyCondition | Step>(part: Part): Part => {
+    size.add(part.key)
+    size.add(part.value)
+    return part
+  }
 }
 
 function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
@@ -247,19 +264,9 @@ function stepOf(operation: TxnOperation, limits: WriteLimits, defaults: Lifetime
   return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime: expiry }
 }
 
-/** Returns the shard of a transaction. Throws if its keys span several shards or it exceeds `maxBatchBytes`. */
-function shardOfTransaction(
-  { compares, branches }: Transaction,
-  shards: number,
-  { maxBatchBytes }: WriteLimits,
-): number {
+/** Returns the shard of a transaction. Throws if its keys span several shards. */
+function shardOfTransaction({ compares, branches }: Transaction, shards: number): number {
   const parts = [...compares, ...branches[0], ...branches[1]]
-  const bytes = parts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0)
-  if (bytes > maxBatchBytes)
-    throw new InvalidArgumentError(
-      `The keys and values have ${bytes} bytes, the limit is ${maxBatchBytes}`,
-      'BATCH_TOO_LARGE',
-    )
   const shard = shardOf(parts[0]!.key, shards)
   if (parts.some(({ key }) => shardOf(key, shards) !== shard))
     throw crossShard('The keys are in several shards, but this call is atomic only within one shard')

@@ -11,6 +11,7 @@ import { callback, list } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
+import { workOf } from '../../base/store-work.js'
 import type { ManyUpdater } from '../extended-kv.js'
 import type {
   BatchOperation,
@@ -28,8 +29,10 @@ import type {
   WaitOptions,
   WriteResult,
 } from '../kv.js'
+import { maxLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
-import { copy, copyBytes } from './copies.js'
+import { BatchSize } from './batch-size.js'
+import { copy, copyBytes, leastBytesOf } from './copies.js'
 import { type Turn, type Turns, writesOf } from './turns.js'
 import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
 
@@ -161,7 +164,7 @@ export type WriteOutcome<State, Result> = { readonly done: Result } | { readonly
  * is tried once, and only in the call's turn, because the compare-and-sets of earlier calls would disturb it.
  */
 export async function repeatInTurns<State, Result>(
-  { turns, sharing, awaitWithin }: ConvenienceOptions,
+  { kv, turns, sharing, awaitWithin }: ConvenienceOptions,
   keys: readonly KeyLike[],
   next: () => WaitOptions,
   read: () => Promise<State>,
@@ -171,6 +174,8 @@ export async function repeatInTurns<State, Result>(
   let mayShare = share !== undefined
   let turn: Turn | undefined
   let lost: { readonly current: State } | undefined
+  const limit = workOf(kv).limits.writes
+  limit.add(1, 0)
   try {
     for (let losses = 0; ; losses++) {
       const isContended = losses > 0 || turns?.isContended(keys)
@@ -191,6 +196,7 @@ export async function repeatInTurns<State, Result>(
       lost = outcome
     }
   } finally {
+    limit.remove(1, 0)
     turn?.end()
   }
 }
@@ -219,6 +225,17 @@ export async function getOrPut(
   context: ConvenienceOptions,
   key: KeyLike,
   value: ValueSource,
+  options: (FenceOptions & LifetimeOptions) | undefined,
+): Promise<KeyValue & { readonly created: boolean }> {
+  // A value above the limit is left for the check that refuses it for good.
+  const bytes = Math.min(leastBytesOf(value), maxLimits.maxValueBytes)
+  return workOf(context.kv).limits.writes.during(1, bytes, () => readOrCreate(context, key, value, options))
+}
+
+async function readOrCreate(
+  context: ConvenienceOptions,
+  key: KeyLike,
+  value: ValueSource,
   callOptions: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<KeyValue & { readonly created: boolean }> {
   const [expiry, options] = splitExpiry(checkOptions(kvShapes.change, callOptions))
@@ -226,8 +243,8 @@ export async function getOrPut(
   const next = stepOptions(context, options)
   // Copy the arguments, because the caller may reuse its buffers while this call waits.
   const keyCopy = copy(key)
+  context.check?.({ then: [{ put: keyCopy, value: typeof value === 'function' ? '' : value, ...expiry }] }, options)
   const source = typeof value === 'function' ? value : copy(value)
-  context.check?.({ then: [{ put: keyCopy, value: typeof source === 'function' ? '' : source, ...expiry }] }, options)
   const found = await kv.get(keyCopy, waitOf(next()))
   if (found !== undefined) return { ...found, created: false }
   const content = copyBytes(typeof source === 'function' ? await resultOf(context, source(), next) : source, 'a value')
@@ -291,7 +308,8 @@ function after<Input, Output>(
   return isPending(result) ? result.then(map) : map(result)
 }
 
-export function changeOfMany(updater: ManyUpdater): Change {
+/** With `kv`, it stops copying the new values at that store's limit for a batch. */
+export function changeOfMany(updater: ManyUpdater, kv?: object): Change {
   return (current) => {
     const checks = current.map(rememberValue)
     // The updater gets a copy of the list, which it may sort or empty.
@@ -299,8 +317,10 @@ export function changeOfMany(updater: ManyUpdater): Change {
       checkArgument('the result of change', values, list)
       if (values.length !== current.length)
         throw new InvalidArgumentError(`Expected \`change\` to return ${current.length} values, got ${values.length}`)
+      const size = kv && BatchSize.for(kv, values.length)
       return Array.from(values, (value, at) => {
         if (value === undefined) checks[at]!()
+        size?.add(value)
         return value == null ? value : copyBytes(value, 'a value')
       })
     })

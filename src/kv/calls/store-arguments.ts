@@ -24,6 +24,7 @@ import {
   keyBytes,
   leasesOf,
   listOf,
+  readKeysOf,
   type ShardTransaction,
   transactionOf,
   valueBytes,
@@ -52,7 +53,7 @@ export class StoreArguments {
   }
 
   keys(keys: readonly KeyLike[]): Uint8Array[] {
-    return listOf(keys, 'keys').map((key) => this.key(key))
+    return readKeysOf(keys, this.#limits)
   }
 
   value(value: ValueLike): Uint8Array {

@@ -21,6 +21,7 @@ import type {
   WriteResult,
 } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
+import { BatchSize } from './batch-size.js'
 import { copy, copyBytes } from './copies.js'
 import { listOf } from './kv-arguments.js'
 import {
@@ -61,7 +62,8 @@ export async function updateMany(
   const [expiry, options] = splitExpiry(checked)
   const { kv } = context
   const next = stepOptions(context, options)
-  const keyCopies = listOf(keys, 'keys').map(copy)
+  const keySize = BatchSize.for(kv, listOf(keys, 'keys').length)
+  const keyCopies = keys.map((key) => copy(keySize.add(key)))
   checkDistinct(keyCopies)
   const gets = keyCopies.map((key) => ({ get: key }))
   const request = (current: readonly (KeyValue | undefined)[], then: readonly TxnOperation[]) => ({
@@ -76,7 +78,7 @@ export async function updateMany(
     ),
     options,
   )
-  const change = changeOfMany(updater)
+  const change = changeOfMany(updater, kv)
   if (checked.keepExpiry) return updateKeepingExpiry(context, keyCopies, change, { ...next(), ...expiry })
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   const read = async () => (await kv.txn({ then: gets }, next())).results as Entries

@@ -19,8 +19,8 @@ export const maxPinsPerStep = 128
 export const maxHoldMs = 500
 /** A holder that has not renewed its pin for this long is presumed dead. */
 export const pinGraceMs = 60_000
-/** A job has one range for each of its inputs. Other snapshots have up to four. */
-const maxRangesPerPin = 16
+/** A job has one range for each of its inputs, and `getMany` has several around its keys. Others have up to four. */
+export const maxRangesPerPin = 16
 
 export const PinAction = { begin: 1, confirm: 2, renew: 3, release: 4 } as const
 

@@ -17,6 +17,7 @@ import { describe } from '../../base/options/messages.js'
 import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Runtime } from '../../base/runtime.js'
+import { type CallLimit, workOf } from '../../base/store-work.js'
 import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
@@ -65,6 +66,7 @@ export class BufferedTransaction implements Transaction {
   readonly #coordinator: AttemptReads
   readonly #remaining: Remaining
   readonly #isReadOnly: boolean
+  readonly #limit: CallLimit
   readonly #stored = new Map<string, Promise<KeyValue | undefined>>()
   readonly #reads: ObservedKey[] = []
   readonly #ranges: ScannedRange[] = []
@@ -89,6 +91,7 @@ export class BufferedTransaction implements Transaction {
     this.#coordinator = coordinator
     this.#remaining = remaining
     this.#isReadOnly = isReadOnly
+    this.#limit = workOf(backend.owner).limits.transactions
   }
 
   /** Returns the attempt behind a transaction. Throws InvalidArgumentError unless it is a transaction of `store`. */
@@ -118,7 +121,16 @@ export class BufferedTransaction implements Transaction {
 
   /** Like `getMany`, for included work, which may go on after the function has returned. */
   getManyForWrite(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
-    const names = listOf(keys, 'keys').map((key) => this.#nameOf(key))
+    // Each further key would otherwise get a promise and an error of its own.
+    const added = new Set<string>()
+    let addedBytes = 0
+    const names = listOf(keys, 'keys').map((key) => {
+      const name = this.#nameOf(key)
+      if (this.#stored.has(name) || this.#writes.has(name) || added.has(name)) return name
+      addedBytes += name.length
+      this.#checkCapacity(added.add(name).size, addedBytes)
+      return name
+    })
     return Promise.all(names.map((name) => this.#get(name)))
   }
 
@@ -411,8 +423,8 @@ export class BufferedTransaction implements Transaction {
     return this.#stored.size + this.#ranges.length + this.#writes.size
   }
 
-  /** Accounts for an addition to the footprint, or throws if it would exceed a limit. */
-  #reserve(operations: number, bytes: number): void {
+  /** Throws if an addition to the footprint would exceed a limit. */
+  #checkCapacity(operations: number, bytes: number): void {
     this.#checkOpen()
     const { maxBatchOperations, maxBatchBytes } = this.#backend.limits
     if (this.#operations + operations > maxBatchOperations)
@@ -425,7 +437,18 @@ export class BufferedTransaction implements Transaction {
         `The keys, range bounds and written values of the transaction exceed ${maxBatchBytes} bytes: split it, or raise \`maxBatchBytes\``,
         'BATCH_TOO_LARGE',
       )
+  }
+
+  /** Accounts for an addition to the footprint, or throws if it would exceed a limit. */
+  #reserve(operations: number, bytes: number): void {
+    this.#checkCapacity(operations, bytes)
+    this.#limit.add(0, bytes)
     this.#bytes += bytes
+  }
+
+  /** Called once, after `end`, when the footprint is no longer needed. */
+  releaseBytes(): void {
+    this.#limit.remove(0, this.#bytes)
   }
 
   #checkOpen(): void {

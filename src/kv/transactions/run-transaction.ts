@@ -15,6 +15,7 @@ import { describe } from '../../base/options/messages.js'
 import { work } from '../../base/options/option-kinds.js'
 import { checkArgument, checkFinished, checkOptions } from '../../base/options/options.js'
 import { printableKey } from '../../base/printable.js'
+import { workOf } from '../../base/store-work.js'
 import { tracing } from '../../base/tracing.js'
 import { fenceOf } from '../calls/kv-arguments.js'
 import { resultOf } from '../calls/kv-conveniences.js'
@@ -52,7 +53,13 @@ export async function runTransaction<Result>(
 ): Promise<Result> {
   const options = checkOptions(kvShapes.runTransaction, rawOptions)
   checkArgument('run', run, work)
-  return await new TransactionCall(backend, run, options, sharedKey).settle()
+  const limit = workOf(backend.owner).limits.transactions
+  limit.add(1, 0)
+  try {
+    return await new TransactionCall(backend, run, options, sharedKey).settle()
+  } finally {
+    limit.remove(1, 0)
+  }
 }
 
 /** One call, across all its attempts. */
@@ -69,6 +76,8 @@ class TransactionCall<Result> {
   /** The snapshot that serves the current attempt, if any. */
   #pinned: SnapshotReads | null = null
   #snapshots = 0
+  /** The latest run of the function, whose writes count against the store's limit. */
+  #attempt: BufferedTransaction | undefined
 
   constructor(
     backend: TransactionBackend,
@@ -117,6 +126,7 @@ class TransactionCall<Result> {
     } catch (error) {
       throw this.#explain(error)
     } finally {
+      this.#attempt?.releaseBytes()
       this.#unpin()
       this.#coordinator.end()
     }
@@ -132,6 +142,8 @@ class TransactionCall<Result> {
     remaining()
     const startMs = backend.runtime.nowMs()
     const attempt = new BufferedTransaction(backend, this.#pinned ?? this.#coordinator, remaining, this.#isReadOnly)
+    this.#attempt?.releaseBytes()
+    this.#attempt = attempt
     let outcome: Outcome<Result>
     try {
       outcome = { result: await resultOf(backend, runAttempt(attempt, this.#function, this.#fence), withSlack) }

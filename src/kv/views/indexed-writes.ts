@@ -10,7 +10,8 @@
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { checkOptions, noOptions } from '../../base/options/options.js'
-import { copy, copyBytes } from '../calls/copies.js'
+import { workOf } from '../../base/store-work.js'
+import { copy, copyBytes, leastBytesOf } from '../calls/copies.js'
 import { expiryOf, expirySourceOf, incrementBy, listOf } from '../calls/kv-arguments.js'
 import {
   type Change,
@@ -45,6 +46,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv.js'
+import { maxLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
 import { tagOf } from '../sharding.js'
 import type { Transaction } from '../transaction.js'
@@ -90,7 +92,8 @@ export class IndexedWrites implements ViewWrites {
       await check()
       return { version: nextVersion(current) }
     }
-    return this.#run([key], options, finish, (attempt) => attempt.put(key, content, expiry))
+    const write = (attempt: BufferedTransaction) => attempt.put(key, content, expiry)
+    return this.#run([key], options, finish, write, leastBytesOf(content))
   }
 
   async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
@@ -123,12 +126,14 @@ export class IndexedWrites implements ViewWrites {
     const expiries = operations.map((operation) => splitExpiry(expirySourceOf(operation as PutOperation, expiry))[0])
     const keys = steps.map(({ key }) => key)
     const finish: Body<object> = (_attempt, _current, check) => check().then(() => ({}))
-    return this.#run(keys, options, finish, (attempt) => {
+    const write = (attempt: BufferedTransaction) => {
       for (const [at, { key, value }] of steps.entries()) {
         if (value === null) attempt.delete(key)
         else attempt.put(key, value, expiries[at])
       }
-    })
+    }
+    const bytes = steps.reduce((sum, { key, value }) => sum + key.length + leastBytesOf(value), 0)
+    return this.#run(keys, options, finish, write, bytes)
   }
 
   async getOrPut(
@@ -145,7 +150,9 @@ export class IndexedWrites implements ViewWrites {
       content ??= Promise.resolve((value as () => ValueLike | Promise<ValueLike>)()).then(copy)
       return [await content]
     }
-    const [entry] = await this.#change([key], options, changeOfMany(create), { onlyIfAbsent: true })
+    const [entry] = await this.#counted(leastBytesOf(content), () =>
+      this.#change([key], options, changeOfMany(create), { onlyIfAbsent: true }),
+    )
     return { ...entry!, created }
   }
 
@@ -219,14 +226,22 @@ export class IndexedWrites implements ViewWrites {
     return entriesAfter(keys, current, values, (at) => ({ version: nextVersion(current[at]), revision }))
   }
 
+  /** A call that is too large by itself is left for its transaction to refuse, with an error that says so. */
+  #counted<Result>(heldBytes: number, call: () => Promise<Result>): Promise<Result> {
+    return workOf(this.#kv).limits.writes.during(1, Math.min(heldBytes, maxLimits.maxBatchBytes), call)
+  }
+
   /** Runs a call that the store would send at once, and adds the revision to its result. */
   async #run<Result extends object>(
     keys: readonly KeyLike[],
     options: PutOptions,
     body: Body<Result>,
     writeAhead?: (attempt: BufferedTransaction) => void,
+    heldBytes = 0,
   ): Promise<Result & { readonly revision: number }> {
-    const [result, { revision }] = await WriteOrder.of(this.#kv).write(this.#plan(keys, options, body, writeAhead))
+    const [result, { revision }] = await this.#counted(heldBytes, () =>
+      WriteOrder.of(this.#kv).write(this.#plan(keys, options, body, writeAhead)),
+    )
     return { ...result, revision }
   }
 

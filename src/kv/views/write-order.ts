@@ -11,7 +11,6 @@
  */
 import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
-import { OverloadedError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { KeyOrder } from '../../base/key-order.js'
 import { createDeferred } from '../../base/waiting.js'
@@ -49,7 +48,6 @@ class Call {
 }
 
 const maxSeriesCalls = 128
-const maxPendingCalls = 100_000
 /** The last call deletes the sequence key, unless its process dies first. */
 const sequenceLifetime = { ttlMs: 60_000 }
 const earlierWrites = 'the earlier writes of the key had finished'
@@ -62,7 +60,6 @@ export class WriteOrder {
   readonly #order = new KeyOrder()
   /** The series at the end of each key's line, as long as calls can join it. */
   readonly #open = new Map<string, Call[]>()
-  #pendingCalls = 0
 
   static of(kv: ExtendedKV): WriteOrder {
     return getOrCreate(orders, kv, () => new WriteOrder(kv))
@@ -104,11 +101,8 @@ export class WriteOrder {
   }
 
   async #writeLater<Result>(write: OrderedWrite<Result>): Promise<Result> {
-    if (this.#pendingCalls >= maxPendingCalls)
-      throw new OverloadedError(`Too many pending writes (${maxPendingCalls}): wait for some to finish, then retry`)
     const call = new Call()
     this.#seriesFor(write).push(call)
-    this.#pendingCalls++
     let hasCommitted = false
     try {
       for (;;) {
@@ -124,7 +118,6 @@ export class WriteOrder {
         call.onTried(false)
       }
     } finally {
-      this.#pendingCalls--
       call.hasEnded = true
       call.onTried(hasCommitted)
     }

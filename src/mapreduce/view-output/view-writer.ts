@@ -13,6 +13,7 @@ import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { Fence, KeyValue } from '../../kv/kv.js'
 import type { WriteLimits } from '../../kv/limits.js'
+import { getEach } from '../../kv/partitions.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { isLive, isRequired, parseCatalog } from '../../kv/views/catalog.js'
 import { chunksOf, forEachChunk, runStep, type Step } from '../../kv/views/chunks.js'
@@ -217,7 +218,7 @@ export class ViewWriter {
     let weight = keysPerStep
     for await (const chunk of chunksOf(items, keysPerStep, (item) => Math.max(weight, weightOf(item)))) {
       const keys = chunk.map(({ key }) => key)
-      const stored = await this.#retry((signal) => this.#kv.getMany(keys, { signal }))
+      const stored = await this.#retry((signal) => getEach(this.#kv, keys, { signal }))
       weight = Math.max(weight / 8, ...stored.map((entry) => weightOf(entry ?? { value: null })))
       for (const [at, item] of chunk.entries()) yield [item, stored[at]]
     }

@@ -15,7 +15,7 @@ const isBlocked = (operation: Operation): boolean => operation.isBlocked
 
 const maxOperationsPerRequest = 4096
 /** A write request becomes one log entry, and a follower hears no heartbeat while an entry crosses a thin link. */
-const maxBytesPerRequest = 128 * 1024
+export const maxBytesPerRequest = 128 * 1024
 
 /** Splits operations into requests of limited size, each with one session start. Settled operations are skipped. */
 export function splitIntoRequests(

@@ -12,7 +12,14 @@ import type { Partition } from '../../kv/partitions.js'
 import { shardOf, shardOfRange } from '../../kv/sharding.js'
 import type { ClientContext } from './client-context.js'
 import type { OperationSender } from './operation-sender.js'
-import { type QueryOptions, ReadOperation, ScanOperation, TtlOperation, WatchOperation } from './operations.js'
+import {
+  type QueryOptions,
+  ReadOperation,
+  ScanOperation,
+  TtlOperation,
+  toKeyValue,
+  WatchOperation,
+} from './operations.js'
 import { countGroups, type ScanSource, scanGroups } from './scan.js'
 
 export class ClientReads {
@@ -26,6 +33,13 @@ export class ClientReads {
 
   read(key: Uint8Array, options: ReadOptions): Promise<KeyResult | undefined> {
     return this.readIn(shardOf(key, this.#options.router.shards), key, options)
+  }
+
+  /** Reads each key by itself, at its own point in time. */
+  async readEach(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyValue | undefined)[]> {
+    // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
+    const results = await Promise.all(keys.map(async (key) => this.read(key, options)))
+    return results.map((result, at) => toKeyValue(keys[at]!, result))
   }
 
   readIn(shard: number, key: Uint8Array, options: ReadOptions): Promise<KeyResult | undefined> {
@@ -101,7 +115,7 @@ function queryOptionsOf(group: number, options: ReadOptions): QueryOptions {
   return { group, consistency: consistencyOf(options), onPosition: options.onPosition }
 }
 
-function consistencyOf({ consistency = 'linearizable' }: ReadOptions): Consistency {
+export function consistencyOf({ consistency = 'linearizable' }: ReadOptions): Consistency {
   if (consistency !== 'linearizable' && consistency !== 'lease' && consistency !== 'stale') {
     throw new InvalidArgumentError(
       `Expected \`consistency\` to be linearizable, lease or stale, got ${JSON.stringify(consistency)}`,

@@ -3,6 +3,7 @@
  *
  * Invariant: a write is sent only after its leases have been registered with its shard.
  */
+import type { CallLimit } from '../../base/store-work.js'
 import { expiryOf, type ShardTransaction } from '../../kv/calls/kv-arguments.js'
 import { stepOptions, withCopiedFence } from '../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../kv/calls/lease-handle.js'
@@ -23,12 +24,21 @@ export class ClientWrites {
   readonly #sender: OperationSender
   readonly #arguments: StoreArguments
   readonly #closed: AbortSignal
+  /** Counts the values that wait for the registration of a lease. */
+  readonly #waiting: CallLimit
 
-  constructor(options: SenderOptions, sender: OperationSender, storeArguments: StoreArguments, closed: AbortSignal) {
+  constructor(
+    options: SenderOptions,
+    sender: OperationSender,
+    storeArguments: StoreArguments,
+    closed: AbortSignal,
+    waiting: CallLimit,
+  ) {
     this.#options = options
     this.#sender = sender
     this.#arguments = storeArguments
     this.#closed = closed
+    this.#waiting = waiting
   }
 
   write(spec: WriteSpec, options: WaitOptions): Promise<WriteOutcome> {
@@ -57,7 +67,9 @@ export class ClientWrites {
       const leases = this.#arguments.leases(options)
       const shard = shardOf(key, this.#options.router.shards)
       if (!areLeasesRegistered(leases, shard))
-        return this.#attach(leases, [key], options).then((rest) => this.writeKey(type, key, value, rest, expiry))
+        return this.#waiting
+          .during(0, value.length, () => this.#attach(leases, [key], options))
+          .then((rest) => this.writeKey(type, key, value, rest, expiry))
     }
     return this.writeKey(type, key, value, options, expiry)
   }
@@ -76,7 +88,8 @@ export class ClientWrites {
 
   async #attachAndTransact({ leases, transaction }: CheckedTransaction, options: FenceOptions): Promise<WriteOutcome> {
     const keys = keysIn(transaction)
-    const remaining = await this.#attach(leases, keys, options)
+    const bytes = transaction.branches.flat().reduce((sum, { value }) => sum + (value?.length ?? 0), 0)
+    const remaining = await this.#waiting.during(0, bytes, () => this.#attach(leases, keys, options))
     // The node may have joined its cluster in the meantime, and learned another number of shards.
     return this.#sendTransaction({ shard: commonShard(keys, this.#options.router.shards), transaction }, remaining)
   }

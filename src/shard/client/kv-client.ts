@@ -63,7 +63,7 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
-import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
+import { listPartitions, type Partition, type Partitioned, separateReads } from '../../kv/partitions.js'
 import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
 import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../../kv/snapshots/source.js'
@@ -75,6 +75,7 @@ import { runUpdate } from '../../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../../kv/view.js'
 import { ClientReads } from './client-reads.js'
 import { ClientWrites } from './client-writes.js'
+import { ConsistentReads } from './consistent-reads.js'
 import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import { toKeyValue } from './operations.js'
@@ -91,6 +92,7 @@ export class KvClient implements Store, Partitioned {
   readonly #sender: OperationSender
   readonly #arguments: StoreArguments
   readonly #reads: ClientReads
+  readonly #consistentReads: ConsistentReads
   readonly #writes: ClientWrites
   readonly #closing = new AbortController()
   readonly #watches: WatchHub
@@ -108,10 +110,17 @@ export class KvClient implements Store, Partitioned {
     const { runtime, router, limits, requestTimeoutMs } = options
     workOf(this).requestTimeoutMs = requestTimeoutMs
     setRuntimeOf(this, runtime)
+    workOf(this).batchLimits = limits
     closingSignals.set(this, this.#closing.signal)
     this.#arguments = new StoreArguments(this, limits, router)
     this.#reads = new ClientReads(options, this.#sender)
-    this.#writes = new ClientWrites(options, this.#sender, this.#arguments, this.#closing.signal)
+    this.#writes = new ClientWrites(
+      options,
+      this.#sender,
+      this.#arguments,
+      this.#closing.signal,
+      workOf(this).limits.writes,
+    )
     this.#watches = new WatchHub({
       runtime,
       shards: () => router.shards,
@@ -129,6 +138,7 @@ export class KvClient implements Store, Partitioned {
       awaitWithin,
       shardsByGroup: (range, shards) => this.#reads.shardsByGroup(range, shards),
     })
+    this.#consistentReads = new ConsistentReads(this.requestContext, this.#transactions.snapshots)
     const turns = new Turns(runtime)
     this.#conveniences = {
       kv: this,
@@ -190,9 +200,12 @@ export class KvClient implements Store, Partitioned {
   async getMany(keys: readonly KeyLike[], rawOptions?: ReadOptions): Promise<(KeyValue | undefined)[]> {
     const options = checkOptions(kvShapes.read, rawOptions)
     const checked = this.#arguments.keys(keys)
-    // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
-    const results = await Promise.all(checked.map(async (key) => this.#reads.read(key, options)))
-    return results.map((result, index) => toKeyValue(checked[index]!, result))
+    const isSeparate = options.consistency === 'stale' || checked.length <= 1
+    return isSeparate ? this.#reads.readEach(checked, options) : this.#consistentReads.read(checked, options)
+  }
+
+  get [separateReads](): Store['getMany'] {
+    return async (keys, options = {}) => this.#reads.readEach(this.#arguments.keys(keys), options)
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {

@@ -15,7 +15,7 @@ import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel } from '../../base/runtime.js'
 import { CommandType } from '../../kv/codec/command.js'
-import { Consistency, RequestKind } from '../../kv/codec/kv-protocol.js'
+import { Consistency, type ReadResult, RequestKind } from '../../kv/codec/kv-protocol.js'
 import { reservationPollMs } from '../../kv/codec/transaction-protocol.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
@@ -160,6 +160,24 @@ export class OperationSender {
       this.#flush()
     else this.#scheduleFlush()
     return result
+  }
+
+  /** Like `send`, without an early flush between the reads, so that those of one group usually share a request. */
+  sendTogether(reads: readonly ReadOperation[], options: WaitOptions): Promise<(ReadResult | undefined)[]> {
+    const results: Promise<ReadResult | undefined>[] = []
+    try {
+      for (const read of reads) {
+        results.push(this.#pending.begin(read, options))
+        this.#route(read.group).add(read)
+      }
+    } catch (error) {
+      for (const read of reads.slice(0, results.length)) this.#pending.fail(read, error)
+      results.push(Promise.reject(error))
+    }
+    this.#unflushedReads += reads.length
+    if (this.#unflushedReads >= Math.max(minReadsForEarlyFlush, this.#pending.reads / 2)) this.#flush()
+    else this.#scheduleFlush()
+    return Promise.all(results)
   }
 
   #scheduleFlush(): void {

@@ -173,6 +173,18 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.deepEqual(await kv.getMany([]), [])
     })
 
+    test('never sees a part of a batch', async ({ kv, key }) => {
+      const keys = Array.from({ length: 80 }, (_, number) => key(`{s}${number}`))
+      const write = async () => {
+        for (let round = 0; round < 10; round++) await kv.batch(keys.map((put) => ({ put, value: `${round}` })))
+      }
+      const read = async () => {
+        for (let round = 0; round < 10; round++)
+          assert.equal(new Set((await kv.getMany(keys)).map((entry) => entry?.version)).size, 1)
+      }
+      await Promise.all([write(), read()])
+    })
+
     test('reads a thousand keys', async ({ kv, key }) => {
       const keys = Array.from({ length: 1000 }, (_, number) => key(`k${number}`))
       await Promise.all(keys.map((each, number) => kv.put(each, `${number}`)))
