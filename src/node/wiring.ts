@@ -4,7 +4,7 @@
  */
 
 import { join, resolve } from 'node:path'
-import { limitsOf } from '../kv/limits.js'
+import { limitsOf, pendingLimits } from '../kv/limits.js'
 import { KvClient, type KvClientOptions } from '../shard/client/kv-client.js'
 import type { Links } from '../shard/client/links.js'
 import type { Router } from '../shard/router.js'
@@ -30,8 +30,7 @@ export function createKvClient(
     attemptTimeoutMs,
     limits: limitsOf(options.limits),
     sessionTtlMs: tuning?.sessionTtlMs,
-    maxWaitingOperations: 100_000,
-    maxWaitingBytes: 64 * 1024 * 1024,
+    ...pendingLimits,
   })
 }
 

@@ -111,7 +111,7 @@ export class SessionRecords {
   }
 
   async clear(): Promise<void> {
-    await this.#sessions.clear()
+    await this.#sessions.clear({ prefix: '' })
   }
 
   /** Keeps the pending touches from being applied after a write that was called later. */

@@ -52,8 +52,8 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
    * the wait, and the job goes on.
    */
   result(options?: WaitOptions): Promise<JobResult<Output>> {
-    const ended = waitFor(() => this.#result, options, systemRuntime, `Job ${this.jobId} did not end`)
-    const result: Promise<JobResult<Output>> = yielding(ended).catch((error) => {
+    const wait = () => waitFor(() => this.#result, options, systemRuntime, `Job ${this.jobId} did not end`)
+    const result: Promise<JobResult<Output>> = yielding(wait()).catch((error) => {
       try {
         return rethrowToCaller(error)
       } finally {

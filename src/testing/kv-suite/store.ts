@@ -206,7 +206,9 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       const made = await users.getOrPut('bob', async () => ({ name: 'Bob', visits: 0 }), { ttlMs: longMs })
       assert.deepEqual([made.created, made.value.name, made.key], [true, 'Bob', 'bob'])
       assert((await users.ttlMs('bob'))! <= longMs)
-      const raised = await users.update('bob', (user) => user && { ...user.value, visits: user.value.visits + 1 })
+      const raised = await users.update('bob', (user) => user && { ...user.value, visits: user.value.visits + 1 }, {
+        keepExpiry: true,
+      })
       assert.deepEqual([raised?.value, raised?.version], [{ name: 'Bob', visits: 1 }, 2])
       assert.equal(await users.update('nobody', () => undefined), undefined)
       const both = await users.getMany(['bob', 'nobody', 'ada'])
@@ -283,7 +285,8 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       const kv = storeOf(context)
       const prefix = text(context.key(''))
       const json = kv.view(prefix)
-      for (const value of [undefined, () => 1, 5n]) await assertInvalid(json.put('x', value))
+      for (const value of [undefined, 5n]) await assertInvalid(json.put('x', value))
+      for (const value of [() => 1, new Set(), Number.NaN]) await assertInvalid(json.put('x', value), 'INVALID_VALUE')
       await assertInvalid(json.get(7 as never))
       await assertInvalid(kv.view(prefix, 'text').put('x', 7 as never))
       assert.deepEqual(await context.scan(), [])
