@@ -213,7 +213,10 @@ export class NodeWorkload {
           let attempts = 0
           // Each attempt writes a unique value. Some updates delete the key or leave it unchanged instead.
           const change = () => (number % 5 === 0 ? null : number % 7 === 0 ? undefined : `${value}!${attempts++}`)
-          versions.set(key, (await kv.update(keyName(key), change, wait))?.version ?? 0)
+          versions.set(
+            key,
+            (await kv.update(keyName(key), change, { ...wait, ttlMs: Number.POSITIVE_INFINITY }))?.version ?? 0,
+          )
           return
         }
         case 'count':

@@ -73,6 +73,11 @@ describe('odd values', () => {
       const cases = paths
         .flatMap((path) => oddValues.map((odd) => ({ path, odd })))
         .filter(({ path, odd }) => !(typeof odd === 'function' && implementsInterface(call, path)))
+        // An opening that times out goes on until it can be closed.
+        .filter(
+          ({ path, odd }) =>
+            !(opensDirectory(call) && path.at(-1) === 'timeoutMs' && typeof odd === 'number' && odd >= 0),
+        )
       const wrong: string[] = []
       for (const { path, odd } of new SeededRandom(seed, call.name).shuffle(cases).slice(0, casesPerCall)) {
         const values = replaced(call.argumentsOf(fixture()), path, odd) as unknown[]

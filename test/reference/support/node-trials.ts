@@ -138,8 +138,9 @@ const openSamples = (f: Fixture) => ({
 /** Writes an archive, and returns the options with its location and its cluster in place of their samples. */
 async function withArchive({ from: _, ...options }: Options, f: Fixture): Promise<Options> {
   const [from, { encryptionKey }] = [newPath(f), options]
-  await useDisk(openLocal, { archive: { to: from, encryptionKey } }, f)
-  const { clusterId } = (await verifyArchive(from, { encryptionKey }))[0]!
+  const access = encryptionKey === undefined ? {} : { encryptionKey }
+  await useDisk(openLocal, { archive: { to: from, ...access } }, f)
+  const { clusterId } = (await verifyArchive(from, access))[0]!
   return { ...options, from, ...(options.cluster && { cluster: clusterId }), ...(options.at && { at: new Date() }) }
 }
 
@@ -152,7 +153,7 @@ async function useS3(options: Options, use: (from: string, s3: Options) => Promi
   const outcome = await use('s3://backups/shop', s3)
     .catch(String)
     .finally(() => server.close())
-  expect(outcome).to.match(/HTTP 403/)
+  expect(outcome, String(outcome)).to.match(/HTTP 403/)
 }
 
 const accessSamples = { encryptionKey: ['ab'.repeat(32)], s3: [{}] }

@@ -256,7 +256,10 @@ export const storeTrials: Trials = {
   'An operation of db.batch': {
     samples: (f) => ({ ...encodings, ...each('type key value', 'put', 'del'), sublevel: [f.db.sublevel('name')] }),
     run: (options, f) =>
-      f.db.batch([{ type: 'put', key: newName(), value: 'value', ...options }], { fence: options.fence }),
+      f.db.batch(
+        [{ type: 'put', key: newName(), value: 'value', ...options }],
+        options.fence ? { fence: options.fence } : {},
+      ),
   },
   'db.iterator, keys and values': listed('db.(iterator|keys|values)', each('reverse keys values', true, false)),
   'db.clear': listed('db.clear', { reverse: [true] }),
