@@ -1,7 +1,7 @@
 /** The package's main entry point. It contains only re-exports. */
 
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
-export type { BackupInput, BackupSummary, RestoreInput } from './backup/restore.js'
+export type { BackupInput, BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from './backup/restore.js'
 export type {
   SalvageFinding,
   SalvageOptions,

@@ -249,8 +249,10 @@ export interface Administration {
   addGroup: q.AddGroupOptions
   /** `cluster.moveShard`, `removeGroup`, `undrain` and `transfer` */
   administer: q.WaitOptions
-  /** `backup` and `restore` */
+  /** `backup` */
   backup: q.BackupOptions
+  /** `restore` */
+  restore: q.RestoreOptions
   /** The source of `restore` and `verifyBackup` */
   restoreSource: q.RestoreSource
   /** `verifyArchive` */

@@ -25,6 +25,8 @@ export const TaskKind = { timer: 0, io: 1, deferred: 2 } as const
 export type TaskKind = (typeof TaskKind)[keyof typeof TaskKind]
 
 export class World {
+  /** By machine: the offset of its wall clock from the true time. */
+  readonly wallClockErrorsMs = new Map<string, number>()
   readonly seed: number
   readonly queue = new EventQueue()
   /** The process that is running, or null between processes. */
@@ -176,7 +178,10 @@ export class SimulatedProcess implements Runtime {
     this.#startMs = this.#random.integer(0, 1_000_000)
     this.#number = this.#random.uint32()
     const clocks = world.stream(`wall clock ${name} ${incarnation}`)
-    this.#wallClockErrorMs = clocks.pick([0, 0, clocks.integer(-60_000, 60_000), clocks.integer(-1e12, 1e12)])
+    const errorMs = clocks.pick([0, 0, clocks.integer(-60_000, 60_000), clocks.integer(-1e12, 1e12)])
+    // A restart only sets a machine's clock back. A majority of clocks that jump ahead would rightly expire keys early.
+    this.#wallClockErrorMs = Math.min(errorMs, world.wallClockErrorsMs.get(name) ?? errorMs)
+    world.wallClockErrorsMs.set(name, this.#wallClockErrorMs)
   }
 
   get alive(): boolean {
@@ -192,7 +197,7 @@ export class SimulatedProcess implements Runtime {
   }
 
   wallClockMs(): number {
-    return 1_700_000_000_000 + this.nowMs() + this.#wallClockErrorMs
+    return 1_700_000_000_000 + this.nowMs() - this.#startMs + this.#wallClockErrorMs
   }
 
   random(): number {

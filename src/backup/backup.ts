@@ -43,7 +43,9 @@ export interface BackupPart {
 }
 
 /** A store that can be backed up at one point in time. */
-export interface BackupSource extends Omit<BackupHead, 'id'> {
+export interface BackupSource extends Omit<BackupHead, 'id' | 'takenAtMs'> {
+  /** For a store that is not running: when its time stopped, or null if that is unknown. Default: the current time. */
+  readonly stoppedAtMs?: number | null
   openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
 }
 
@@ -97,8 +99,9 @@ async function* blocksOf(
   const parts = await source.openBackupParts(signal)
   try {
     const encoder = new BackupEncoder()
-    const { clusterId, shards } = source
-    yield counted(encoder.head({ id: runtime.randomBytes(backupIdBytes), clusterId, shards }), 0)
+    const { clusterId, shards, stoppedAtMs = runtime.wallClockMs() } = source
+    const takenAtMs = stoppedAtMs ?? undefined
+    yield counted(encoder.head({ id: runtime.randomBytes(backupIdBytes), clusterId, shards, takenAtMs }), 0)
     let revision = 0
     // Read the parts round-robin, so that no node has to hold its part much longer than the others.
     for (let unfinished = [...parts]; unfinished.length > 0; ) {

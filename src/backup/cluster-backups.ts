@@ -8,7 +8,7 @@ import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
 import { type BarrierOptions, openBackupParts } from './barrier.js'
 import type { RestoreInput } from './input.js'
-import { type BackupSummary, restoreBackup } from './restore.js'
+import { type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
 
 /** How long a restore waits for a group to commit its next entries. */
 const groupTimeoutMs = 60_000
@@ -58,7 +58,7 @@ export class ClusterBackups {
     return begun.length > 0 && begun.every(hasEnded)
   }
 
-  restore(input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
+  restore(input: RestoreInput, options: RestoreOptions): Promise<RestoreSummary> {
     const { runtime, router, refreshMap } = this.#options
     const leaders = new Leaders(this.#options)
     let settleUntilMs: number | undefined

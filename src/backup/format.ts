@@ -14,7 +14,7 @@ import { backupIdBytes } from '../kv/codec/restore-entry.js'
 import { minSavedEntryBytes, readSavedEntry, type SavedEntry } from '../kv/codec/saved-entry.js'
 
 const title = 'quorate backup '
-const version = 1
+const version = 2
 const firstLine = `${title}${version}\n`
 /** The maximum length of the first line, which contains the title and the version, in any release. */
 const maxFirstLine = title.length + 8
@@ -30,6 +30,8 @@ export interface BackupHead {
   /** The id of the cluster or of the local store. */
   readonly clusterId: string
   readonly shards: number
+  /** The wall clock at the time from which the remaining TTLs count. Undefined if it is unknown, as in version 1. */
+  readonly takenAtMs?: number | undefined
 }
 
 /** The totals in the last block. */
@@ -48,8 +50,9 @@ export type BackupBlock =
 export class BackupEncoder {
   #checksum = 0
 
-  head({ id, clusterId, shards }: BackupHead): Uint8Array {
-    const block = this.#block(new Writer().u8(BlockKind.head).raw(id).text(clusterId).varint(shards).view())
+  head({ id, clusterId, shards, takenAtMs = 0 }: BackupHead): Uint8Array {
+    const content = new Writer().u8(BlockKind.head).raw(id).text(clusterId).varint(shards)
+    const block = this.#block(content.varint(Math.max(Math.ceil(takenAtMs), 0)).view())
     return Buffer.concat([Buffer.from(firstLine), block])
   }
 
@@ -73,7 +76,7 @@ export class BackupEncoder {
 /** Reads and verifies a whole backup: one head block, any number of entry blocks, one end block, and nothing else. */
 export async function* readBackup(input: AsyncIterable<Uint8Array>): AsyncGenerator<BackupBlock, void> {
   const bytes = new ByteQueue(input)
-  await readFirstLine(bytes)
+  const fileVersion = await readFirstLine(bytes)
   let checksum = 0
   let previous: BackupBlock['kind'] | null = null
   let entries = 0
@@ -87,7 +90,7 @@ export async function* readBackup(input: AsyncIterable<Uint8Array>): AsyncGenera
     const content = await bytes.take(length)
     checksum = crc32(content, checksum)
     if (checksum !== expected) throw badBackup(`the block at byte ${at} does not match its checksum`)
-    const block = decodeBlock(content, at)
+    const block = decodeBlock(content, at, fileVersion)
     if ((block.kind === 'head') !== (previous === null)) throw badBackup(`the block at byte ${at} is out of order`)
     if (block.kind === 'entries') entries += block.entries.length
     if (block.kind === 'end' && block.end.entries !== entries)
@@ -98,24 +101,26 @@ export async function* readBackup(input: AsyncIterable<Uint8Array>): AsyncGenera
   if (!(await bytes.isAtEnd())) throw badBackup(`unexpected data follows after its end, at byte ${bytes.position}`)
 }
 
-async function readFirstLine(bytes: ByteQueue): Promise<void> {
+/** Resolves to the file's version. */
+async function readFirstLine(bytes: ByteQueue): Promise<number> {
   let line = ''
   while (!line.endsWith('\n') && line.length < maxFirstLine && !(await bytes.isAtEnd()))
     line += String.fromCharCode((await bytes.take(1))[0]!)
   const found = /^quorate backup ([1-9][0-9]*)\n$/.exec(line)?.[1]
   if (line === '') throw badBackup('it is empty')
   if (found === undefined) throw badBackup('it does not begin with a backup header')
-  if (Number(found) !== version)
+  if (Number(found) > version)
     throw new RefusedError(
       'WRONG_PROTOCOL',
-      `The backup has format ${found}, but this release reads format ${version}; use a later release of quorate`,
+      `The backup has format ${found}, but this release reads formats up to ${version}; use a later release of quorate`,
     )
+  return Number(found)
 }
 
-function decodeBlock(content: Uint8Array, at: number): BackupBlock {
+function decodeBlock(content: Uint8Array, at: number, fileVersion: number): BackupBlock {
   try {
     const reader = new Reader(content)
-    const block = readBlock(reader)
+    const block = readBlock(reader, fileVersion)
     reader.end()
     return block
   } catch (cause) {
@@ -124,12 +129,13 @@ function decodeBlock(content: Uint8Array, at: number): BackupBlock {
   }
 }
 
-function readBlock(reader: Reader): BackupBlock {
+function readBlock(reader: Reader, fileVersion: number): BackupBlock {
   const kind = reader.u8()
   switch (kind) {
     case BlockKind.head: {
       const head = { id: reader.raw(backupIdBytes), clusterId: reader.text(), shards: reader.varint() }
-      return { kind: 'head', head }
+      const takenAtMs = fileVersion === 1 ? 0 : reader.varint()
+      return { kind: 'head', head: takenAtMs === 0 ? head : { ...head, takenAtMs } }
     }
     case BlockKind.entries: {
       const entries: SavedEntry[] = []

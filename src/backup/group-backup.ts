@@ -21,6 +21,7 @@ import type { KeyedRecord, StateRecord } from '../engine/storage/state/record-ta
 import type { StatePage } from '../engine/storage/state/state-capture.js'
 import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../engine/storage/state/state-layout.js'
 import type { StateStore } from '../engine/storage/state/state-store.js'
+import { isClaimName } from '../kv/claim-keys.js'
 import { type SavedExpiry, writeSavedEntry } from '../kv/codec/saved-entry.js'
 import { RaftSnapshotErrorCode } from '../snapshot/messages.js'
 import { RestoreInProgressError } from './backup.js'
@@ -34,6 +35,8 @@ export class GroupBackup {
   readonly state: ReplayedState
   readonly #store: StateStore
   readonly #machine: KvMachine
+  /** The time between the group's last entry and the time of the backup, which counts against the TTLs. */
+  lagMs = 0
 
   constructor(state: ReplayedState) {
     this.state = state
@@ -128,16 +131,16 @@ export class GroupBackup {
       key: fromLatin1(key.slice(recordPrefixLength)),
       version,
       revision,
-      expiry: this.#savedExpiry(shard, expiry),
+      expiry: this.#savedExpiry(shard, key.slice(recordPrefixLength), expiry),
       value,
     })
     return writer.finish()
   }
 
-  #savedExpiry(shard: number, expiry: ValueRecord['expiry']): SavedExpiry {
-    const { timeMs } = this.#machine
-    if (typeof expiry === 'number') return Math.max(expiry - this.#machine.offsetMs(shard) - timeMs, 0)
-    return expiry === undefined ? undefined : 'lease'
+  #savedExpiry(shard: number, name: string, expiry: ValueRecord['expiry']): SavedExpiry {
+    if (typeof expiry !== 'number') return expiry === undefined ? undefined : 'lease'
+    const timeMs = this.#machine.timeMs + (isClaimName(name) ? 0 : this.lagMs)
+    return Math.max(this.#machine.toLogTimeMs(shard, name, expiry) - timeMs, 0)
   }
 
   close(): Promise<void> {

@@ -68,6 +68,11 @@ export class BackupReader {
     if (typeof input !== 'string' && typeof input !== 'function' && !isSource(input)) this.#own(input)
   }
 
+  /** The option `keepExpired` of the input, if that is a `RestoreSource`. */
+  get keepExpired(): boolean | undefined {
+    return isSource(this.#input) ? this.#input.keepExpired : undefined
+  }
+
   /** Reads the backup for the first time. `isRepeated` says whether a second pass will follow. */
   async *firstPass(isRepeated: boolean): AsyncGenerator<BackupBlock, void> {
     this.#signal.throwIfAborted()

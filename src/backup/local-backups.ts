@@ -27,7 +27,7 @@ import type { TransferRecord } from '../snapshot/messages.js'
 import { type BackupOptions, type BackupPart, type BackupProgress, isRevision, writeBackup } from './backup.js'
 import { GroupBackup } from './group-backup.js'
 import type { RestoreInput } from './input.js'
-import { type BackupSummary, restoreBackup } from './restore.js'
+import { type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
 import { withRestoreFrom } from './restore-from.js'
 
 const chunkBytes = 256 * 1024
@@ -65,6 +65,7 @@ async function openLocalBackupParts(engine: LocalEngine, runtime: Runtime): Prom
     close()
     throw error
   }
+  backup.lagMs = engine.replica(localGroup)!.logTimeMs() - backup.state.machine.timeMs
   let after: Uint8Array | null = null
   let isFinished = false
   const sizes = new SizeCheck(engine.identity.shards)
@@ -92,9 +93,9 @@ async function openLocalBackupParts(engine: LocalEngine, runtime: Runtime): Prom
 export function restoreLocal(
   engine: LocalEngine,
   input: RestoreInput,
-  options: BackupOptions,
+  options: RestoreOptions,
   runtime: Runtime,
-): Promise<BackupSummary> {
+): Promise<RestoreSummary> {
   const replica = engine.replica(localGroup)!
   const target = {
     backupId: replica.machine.restoration.backupId,
@@ -119,7 +120,7 @@ export async function restoreLocalOnce(
   engine: LocalEngine,
   source: string | RestoreSource,
   runtime: Runtime,
-): Promise<BackupSummary | undefined> {
+): Promise<RestoreSummary | undefined> {
   if (!engine.replica(localGroup)!.machine.restoration.isDone)
     return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
   if (typeof source === 'object' && source.at !== undefined)

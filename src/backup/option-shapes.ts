@@ -1,6 +1,7 @@
 /** The options of backups, archives and restores. */
 import {
   anything,
+  boolean,
   callback,
   defined,
   nested,
@@ -23,7 +24,13 @@ const restoreTime = {
   expected: 'a Date, a number or a string',
   accepts: (value: unknown) => typeof value === 'string' || time.accepts(value),
 }
-const restoreSource = shape({ from: required(string), at: restoreTime, cluster: string, ...archiveAccess })
+const restoreSource = shape({
+  from: required(string),
+  at: restoreTime,
+  cluster: string,
+  keepExpired: boolean,
+  ...archiveAccess,
+})
 
 export const archive = {
   ...nested(shape({ to: required(string), retentionMs: number, intervalMs: number, ...archiveAccess })),
@@ -37,6 +44,7 @@ export const restoreFrom = {
 
 export const backupShapes = {
   backup: shape({ ...waitShape, onProgress: callback }),
+  restore: shape({ ...waitShape, onProgress: callback, keepExpired: boolean }),
   verifyArchive: shape({ ...waitShape, cluster: string, ...archiveAccess }),
   salvage: shape({ ...waitShape, onProgress: callback, onFinding: callback }),
   restoreSource,

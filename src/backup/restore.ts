@@ -4,8 +4,8 @@
  * Invariants:
  * 1. The whole file is verified before the store is modified, so it is read twice (`input.ts`).
  * 2. The store serves no requests until it has all keys. An interrupted restore must be repeated with the same file.
- * 3. Versions, revisions and values are preserved, and a key with a TTL gets the time that remained at the backup. Keys
- *    that were attached to a lease are omitted, because the lease has no holder any more.
+ * 3. Versions, revisions and values are preserved, and the backup's age counts against the TTLs. Keys that have expired
+ *    since are omitted, and so are keys that were attached to a lease, because the lease has no holder any more.
  * 4. The shards' revisions continue from the clock (revision-floor.ts), so revisions that the old store or an earlier
  *    restore issued after the backup (above all, fencing tokens) are never issued again.
  * 5. A group keeps its shards from the beginning to the end of its restore. No group ends its restore before all groups
@@ -15,10 +15,12 @@
 
 import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
+import { toLatin1 } from '../base/bytes.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { linkSignals, signalOf } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
+import { isClaimName } from '../kv/claim-keys.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
@@ -26,8 +28,10 @@ import {
   type RestoreStep,
   type ShardEntry,
 } from '../kv/codec/restore-entry.js'
+import type { SavedEntry } from '../kv/codec/saved-entry.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { shardOf } from '../kv/sharding.js'
+import { isEntryName } from '../kv/views/index-layout.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
@@ -42,6 +46,29 @@ export interface BackupSummary extends BackupProgress {
   readonly clusterId: string
   /** For an archive, the time of the restore point, in milliseconds since the Unix epoch. */
   readonly pointAtMs?: number
+  /**
+   * When the backup was taken, in milliseconds since the Unix epoch. A restore counts the time since then against the
+   * TTLs. Absent for a backup file that does not record it, whose keys get the TTLs that remained when it was taken.
+   */
+  readonly takenAtMs?: number
+}
+
+/** Options of a restore. */
+export interface RestoreOptions extends BackupOptions {
+  /**
+   * Does not count the backup's age: every key gets the TTL that remained when the backup was taken, even if it has
+   * expired since. This also revives expired sessions and tokens. Default: false.
+   *
+   * @example
+   * await store.restore('./backup', { keepExpired: true })
+   */
+  readonly keepExpired?: boolean | undefined
+}
+
+/** The totals of a backup that has been restored. */
+export interface RestoreSummary extends BackupSummary {
+  /** How many of the `entries` were not restored, because their TTL has passed since the backup was taken. */
+  readonly expired: number
 }
 
 /** A store into which a backup can be restored. */
@@ -92,30 +119,47 @@ async function verifyOnce(input: RestoreInput, signal = new AbortController().si
 export async function restoreBackup(
   input: RestoreInput,
   target: RestoreTarget,
-  options: BackupOptions,
+  options: RestoreOptions,
   runtime: Runtime,
-): Promise<BackupSummary> {
+): Promise<RestoreSummary> {
   const { signal, release } = signalOf(options, runtime, 'The backup was not restored')
   let reader: BackupReader | undefined
   try {
     reader = new BackupReader(input, signal, target.backupId)
     const { head, end, summary } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
+    const takenAtMs = (options.keepExpired ?? reader.keepExpired) ? undefined : head.takenAtMs
     let entries = 0
+    let expired = 0
     for await (const block of reread(reader, head)) {
       // The store is modified only once the second pass has proved to be possible.
       if (block.kind === 'head') await loader.begin(runtime)
       if (block.kind !== 'entries') continue
-      for (const entry of block.entries) await loader.put(entry)
+      const ageMs = takenAtMs === undefined ? 0 : Math.floor(runtime.wallClockMs() - takenAtMs)
+      for (const saved of block.entries) {
+        const entry = afterAge(saved, ageMs)
+        if (entry === null) expired++
+        else await loader.put(entry)
+      }
       entries += block.entries.length
       inBackground(Promise.resolve(options.onProgress?.({ entries, bytes: reader.bytes })))
     }
     await loader.end(revisionFloor(end.revision, runtime))
-    return summary
+    return { ...summary, expired }
   } finally {
     release()
     await reader?.close()
   }
+}
+
+/** Returns an entry with its TTL reduced by the backup's age, or null if it has expired. A negative age is none. */
+function afterAge(entry: SavedEntry, ageMs: number): SavedEntry | null {
+  if (typeof entry.expiry !== 'number' || ageMs <= 0) return entry
+  const name = toLatin1(entry.key)
+  if (isClaimName(name)) return entry
+  // The entry of an index may be due before its value, which only the store can tell (engine/service/index-expiry.ts).
+  if (entry.expiry <= ageMs && !isEntryName(name)) return null
+  return { ...entry, expiry: Math.max(entry.expiry - ageMs, 0) }
 }
 
 async function verify(reader: BackupReader, isRepeated: boolean): Promise<VerifiedBackup> {
@@ -131,6 +175,7 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     entries: end!.entries,
     bytes,
     ...(pointAtMs !== undefined && { pointAtMs }),
+    ...(head!.takenAtMs !== undefined && { takenAtMs: head!.takenAtMs }),
   }
   return { head: head!, end: end!, summary }
 }

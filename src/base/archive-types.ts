@@ -38,6 +38,8 @@ export interface RestoreSource extends ArchiveAccess {
   readonly at?: Date | number | string | undefined
   /** The id of the archived cluster, or the name of one of its timelines. It is required where two overlap in time. */
   readonly cluster?: string | undefined
+  /** Restores the keys that have expired since the backup was taken. See `RestoreOptions`. Default: false. */
+  readonly keepExpired?: boolean | undefined
 }
 
 /** Options of `verifyArchive`. */

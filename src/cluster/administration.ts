@@ -15,7 +15,7 @@ import { decode } from '@msgpack/msgpack'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
-import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import { Writer } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
@@ -549,14 +549,17 @@ export class Administration {
    * `input` is a path, a stream such as `process.stdin`, or a function that opens a stream. It may be compressed with
    * gzip. It may also be an `s3://` URL, or an archive with a time: `{ from, at }`.
    *
+   * The backup's age counts against the TTLs of its keys, unless `keepExpired` is set. The result says how many have
+   * expired.
+   *
    * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`. Nothing was changed in these
    * cases.
    * @throws UnavailableError if a group has no leader for too long.
    * @example
    * await node.cluster.restore('./backup')
    */
-  async restore(input: RestoreInput, options?: BackupOptions): Promise<BackupSummary> {
-    return this.#backups.restore(input, checkOptions(backupShapes.backup, options))
+  async restore(input: RestoreInput, options?: RestoreOptions): Promise<RestoreSummary> {
+    return this.#backups.restore(input, checkOptions(backupShapes.restore, options))
   }
 
   /**

@@ -82,8 +82,16 @@ export async function openExistingLocal(
   const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
   if (!existsSync(join(location, localDatabaseName)))
     throw new InvalidArgumentError(`There is no local store in ${location}`)
-  const { openLocal } = await import('../node/local.js')
-  return openLocal({ ...options, location })
+  return openLocalDirectory({ ...options, location })
+}
+
+/** Opens or creates the local store of `--local`. `QUORATE_LONG_DOWNTIME` applies as it does to `open`. */
+export async function openLocalDirectory(options: LocalOptions): Promise<LocalStore> {
+  const [{ openLocal }, { SettingReader }] = await Promise.all([
+    import('../node/local.js'),
+    import('../environment/setting-reader.js'),
+  ])
+  return openLocal({ ...options, longDowntime: new SettingReader({}, process.env).longDowntime })
 }
 
 /** Checks that exactly one of `--seeds` and `--local` was given. `QUORATE_SEEDS` counts only if neither was. */

@@ -51,6 +51,7 @@ export function withFlags(message: string, flags: object): string {
       if (name === 'encryptionKey') return 'QUORATE_ARCHIVE_KEY'
       const flag = Object.hasOwn(renamed, name) ? renamed[name]! : kebabCase(name)
       if (Object.hasOwn(flags, flag)) return `--${flag}${argumentOf(value)}`
+      if (name === 'longDowntime') return 'QUORATE_LONG_DOWNTIME'
       if (runOptions.has(name)) isPossible = false
       return text
     })

@@ -12,7 +12,7 @@ import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
 import type { Locks } from '../lock/index.js'
 import type { LocalOptions } from '../node/options.js'
-import { checkStoreOptions, clusterOptions, openClient } from './client.js'
+import { checkStoreOptions, clusterOptions, openClient, openLocalDirectory } from './client.js'
 import type { Command } from './command.js'
 import { exitCodeOf, Stopped, terminatingSignals } from './interruption.js'
 import { forwardedSignals, graceMs, LockedProgram } from './locked-program.js'
@@ -102,7 +102,7 @@ const label = (program: string) => program.slice(-30)
 
 /** Waits until the directory is free, and opens it. A directory has one owner, who in effect holds all of its locks. */
 async function openWhenFree(options: LocalOptions, deadlineMs: number, signal: AbortSignal): Promise<Store> {
-  const [{ openLocal }, { whenFree }] = await Promise.all([import('../node/local.js'), import('../node/when-free.js')])
+  const { whenFree } = await import('../node/when-free.js')
   signal.throwIfAborted()
-  return whenFree({ directoryTimeoutMs: deadlineMs - systemRuntime.nowMs(), signal }, () => openLocal(options))
+  return whenFree({ directoryTimeoutMs: deadlineMs - systemRuntime.nowMs(), signal }, () => openLocalDirectory(options))
 }

@@ -6,8 +6,7 @@
 
 import { readdir, rm, rmdir, stat } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
-import type { BackupOptions } from '../backup/backup.js'
-import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import type { RestoreSource } from '../base/archive-types.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
@@ -17,7 +16,7 @@ import { unlessAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
 import { archiveKeysOf } from '../environment/archive-key.js'
 import { describeBackup, refuseTerminal } from './backup.js'
-import { checkStoreOptions, openClient, storeOptions } from './client.js'
+import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from './client.js'
 import type { Command, Output } from './command.js'
 import { withFlags } from './flag-names.js'
 import { interruptible } from './interruption.js'
@@ -32,10 +31,20 @@ const archiveOptions = {
 const describeOrigin = ({ clusterId, pointAtMs }: BackupSummary) =>
   `from cluster ${clusterId}${pointAtMs === undefined ? '' : ` as of ${formatDateMs(pointAtMs)}`}`
 
+const describeExpired = ({ expired, takenAtMs }: RestoreSummary) =>
+  expired === 0
+    ? ''
+    : `; omitted ${countOf(expired, 'key')} that expired after ${formatDateMs(takenAtMs!)}, which --keep-expired would restore`
+
 export const restore: Command = {
   usage: '<file or -> --seeds <address>,…',
   summary: 'Restores a backup or an archive, from a path or s3://, into a new cluster of any size.',
-  options: { ...storeOptions, ...archiveOptions },
+  options: {
+    ...storeOptions,
+    ...archiveOptions,
+    'keep-expired': 'also restore the keys that have expired since the backup, with the TTLs that they had then',
+  },
+  flags: ['keep-expired'],
   arguments: 1,
   examples: [
     'quorate restore ./monday --seeds 127.0.0.1:8001',
@@ -48,12 +57,13 @@ export const restore: Command = {
     const timeout = timeoutOf(cliOptions)
     const { name, input } = await inputOf(file!, cliOptions)
     const done = await interruptible('signal', async (signal) => {
-      const options = { ...timeout, signal }
+      const options = { ...timeout, signal, keepExpired: cliOptions['keep-expired'] !== undefined }
       if (local !== undefined) return restoreLocal(resolve(local), input, options)
       const node = await unlessAborted(openClient(cliOptions, timeout), signal)
       return node.cluster.restore(input, options).finally(() => node.close())
     })
-    return `${name}: ${describeBackup(done)} restored${done.pointAtMs === undefined ? '' : `, ${describeOrigin(done)}`}`
+    const origin = done.pointAtMs === undefined ? '' : `, ${describeOrigin(done)}`
+    return `${name}: ${describeBackup(done)} restored${origin}${describeExpired(done)}`
   },
 }
 
@@ -70,15 +80,14 @@ async function inputOf(file: string, { at, cluster }: CliOptions) {
   return { name: 'standard input', input: process.stdin, source: undefined }
 }
 
-async function restoreLocal(location: string, input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
-  const { openLocal } = await import('../node/local.js')
+async function restoreLocal(location: string, input: RestoreInput, options: RestoreOptions): Promise<RestoreSummary> {
   const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
   // `openLocal` reports a directory that cannot be used.
   const firstCreated = await import('../engine/storage/leveldb/directories.js')
     .then(({ createPrivateDirectory }) => createPrivateDirectory(location))
     .catch(() => undefined)
   const before = await readdir(location).catch(() => undefined)
-  const store = await openLocal({ location })
+  const store = await openLocalDirectory({ location })
   try {
     return await store.restore(input, options).finally(() => store.close())
   } catch (error) {

@@ -53,6 +53,8 @@ export interface EngineOptions extends NodeContext {
   readonly initialRestore?: () => InitialRestore | undefined
   /** Returns the shards that a group had before any move. */
   readonly initialShardsOf?: (group: number) => readonly number[]
+  /** Set by a node that counts downtime (service/downtime.ts). Called when a replica has caught up as the leader. */
+  readonly onCaughtUp?: () => void
 }
 
 export class Engine {
@@ -172,6 +174,7 @@ export class Engine {
       repairs: this.repairs,
       limits: tuning,
       initialShardsOf: options.initialShardsOf,
+      onCaughtUp: options.onCaughtUp,
       onFailure: onStorageFailure,
     })
   }

@@ -35,6 +35,7 @@ export interface ReplicaLoaderOptions extends NodeContext {
   /** Its state database may be replaced while no replica is loaded. */
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
+  readonly onCaughtUp?: ReplicaOptions['onCaughtUp']
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits

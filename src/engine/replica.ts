@@ -14,11 +14,12 @@
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
-import type { CommandResult } from '../kv/codec/command.js'
+import { type CommandResult, metaGroup } from '../kv/codec/command.js'
 import { ContradictionError, InvariantError } from '../raft/invariant.js'
 import { votersOf } from '../raft/quorum.js'
 import {
   type Assent,
+  type Configuration,
   type Consensus,
   type Entry,
   EntryKind,
@@ -38,7 +39,8 @@ import { servedShards } from './machine/records/shard-ownership.js'
 import type { ValueRecord } from './machine/records/value-record.js'
 import { type ChangeOutcome, PendingRequests } from './pending-requests.js'
 import { isServing, readOrReport } from './service/corrupt-replica.js'
-import type { Corruption, ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
+import type { TimedReplica } from './service/downtime.js'
+import type { Corruption, ReadReply, WriteReply } from './service/served-replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
 import { encodeOrigin } from './storage/log/open-log.js'
@@ -102,6 +104,8 @@ export interface ReplicaOptions {
   readonly log: LogStore
   readonly compaction: CompactionLimits
   readonly initialShardsOf?: ((group: number) => readonly number[]) | undefined
+  /** Called when the replica has caught up as the leader. If it is set, a data group then waits for `resume`. */
+  readonly onCaughtUp?: (() => void) | undefined
   readonly timers: EngineTimers
   readonly runtime: Runtime
   readonly host: ReplicaHost
@@ -110,7 +114,7 @@ export interface ReplicaOptions {
   readonly verifier: ReplicaVerifier
 }
 
-export class Replica implements ServedReplica {
+export class Replica implements TimedReplica {
   readonly group: number
   readonly member: MemberId
   readonly incarnation: number
@@ -125,6 +129,8 @@ export class Replica implements ServedReplica {
   #applying = false
   #isStaging = false
   #stopped = false
+  /** The last term in which `resume` was called. */
+  #resumedTerm = -1
   /** A backup may still read a checkpoint of this state after the group's next state has replaced it. */
   #corruptionAtStop: ReplicaCorruption | null = null
 
@@ -152,8 +158,25 @@ export class Replica implements ServedReplica {
     return this.core.role === 'leader'
   }
 
+  get configuration(): Configuration {
+    return this.core.configuration
+  }
+
   get isCurrent(): boolean {
+    return this.isCaughtUp && !this.awaitsDowntime
+  }
+
+  get isCaughtUp(): boolean {
     return this.isLeader && this.core.termAt(this.appliedIndex) === this.core.term && this.#isStateUsable
+  }
+
+  get awaitsDowntime(): boolean {
+    return this.#resumedTerm !== this.core.term && this.group !== metaGroup && this.#options.onCaughtUp !== undefined
+  }
+
+  resume(): void {
+    this.#resumedTerm = this.core.term
+    for (const endWait of [...this.leaderWaits]) endWait()
   }
 
   get corruption(): ReplicaCorruption | null {
@@ -283,7 +306,7 @@ export class Replica implements ServedReplica {
    */
   loadMetadata(): void {
     const { machine } = this
-    void [machine.timeMs, machine.ownerships, machine.barriers.isOpen, machine.restoration.isOpen]
+    void [machine.timeMs, machine.ownerships, machine.barriers.isOpen, machine.restoration.isOpen, machine.clocks]
   }
 
   /**
@@ -423,6 +446,7 @@ export class Replica implements ServedReplica {
     const results = kind === EntryKind.command ? this.#execute(data) : []
     // A leader's clock starts at its first read. Its no-op starts it, so that recovery need not wait for a write.
     if (kind !== EntryKind.command && this.isLeader) this.logTimeMs()
+    if (kind !== EntryKind.command && this.isLeader && this.awaitsDowntime) this.#options.onCaughtUp?.()
     this.#store.advance(index)
     this.#pending.resolveWrite(index, term, results)
   }
@@ -564,5 +588,6 @@ export class Replica implements ServedReplica {
     this.machine.watches.end('stopped')
     this.machine.moves.end()
     this.machine.barriers.stop()
+    if (this.awaitsDowntime) for (const endWait of [...this.leaderWaits]) endWait()
   }
 }

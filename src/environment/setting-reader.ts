@@ -43,6 +43,12 @@ export class SettingReader {
     return text
   }
 
+  get longDowntime(): 'count' | 'ignore' | undefined {
+    const text = this.text('long-downtime')
+    if (text === undefined || text === 'count' || text === 'ignore') return text
+    throw this.invalid('long-downtime', '"count" or "ignore"')
+  }
+
   isFlag(name: ServeOption): boolean {
     const flag = this.#flags[name]
     return flag !== undefined && flag !== this.environment[variableOf(name)]

@@ -22,6 +22,7 @@ export const serveOptions = {
   restore: 'a backup or an archive to restore into the new cluster; give it to one of the initial members',
   'restore-at': 'the time to which an archive is restored, with its zone; default: its latest point',
   'restore-cluster': 'the cluster to restore, if several wrote to the archive at the same time',
+  'restore-keep-expired': 'also restore the keys that have expired since the backup, with the TTLs that they had then',
   groups: 'the number of Raft groups of a new cluster; default: chosen from the number of members',
   shards: 'the number of shards of a new cluster; default: 64',
   replicas: 'the replication factor of a new cluster; default: 3',
@@ -47,6 +48,8 @@ export const serveOptions = {
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',
   zone: "this node's availability zone or rack; each group's replicas are spread over the zones",
   'dead-after-ms': 'how long a member may be silent before others take its replicas, or "off"; default: 15 minutes',
+  'long-downtime':
+    '"count" or "ignore" a stop of more than 30 days, if no other node can confirm it; default: refuse to expire keys',
   'rejoin-if-corrupt': 'set a corrupt data directory aside, and copy the data from the other nodes',
   'insecure-allow-remote': 'allow --listen beyond loopback without QUORATE_SECRET or certificates',
   'insecure-allow-plain': 'also accept peers without credentials, while a running cluster gets its first ones',
@@ -56,6 +59,7 @@ export const serveOptions = {
 export type ServeOption = keyof typeof serveOptions
 
 export const serveFlags: readonly ServeOption[] = [
+  'restore-keep-expired',
   'rejoin-if-corrupt',
   'insecure-allow-remote',
   'insecure-allow-plain',

@@ -26,6 +26,8 @@ export interface ServeSettings {
   readonly http: { readonly host: string; readonly port: number } | undefined
 }
 
+const restoreDetails = ['restore-at', 'restore-cluster', 'restore-keep-expired'] as const
+
 /** The settings of `quorate serve`. Like all functions here, it throws InvalidArgumentError. */
 export function settingsOf(flags: Flags, environment: NodeJS.ProcessEnv, isAuthenticated: boolean): ServeSettings {
   const read = new SettingReader(flags, environment)
@@ -60,6 +62,7 @@ export function storeSettingsOf(read: SettingReader, archive?: string) {
       jobStorage: read.list('job-storage') && { allow: read.list('job-storage')! },
       archive: archiveOf(read, archive),
       diskReserve: diskReserveOf(read),
+      longDowntime: read.longDowntime,
       openTimeoutMs: read.integer('open-timeout-ms'),
       directoryTimeoutMs: read.integer('directory-timeout-ms'),
     }),
@@ -142,7 +145,7 @@ function entryOf(
   }
   if (nodes !== undefined && seeds === undefined)
     throw new InvalidArgumentError(`Node ${id} is not in ${read.label('bootstrap')}: add it, or join through --seeds`)
-  for (const name of ['restore', 'restore-at', 'restore-cluster', 'groups', 'shards', 'replicas', 'name'] as const)
+  for (const name of ['restore', ...restoreDetails, 'groups', 'shards', 'replicas', 'name'] as const)
     if (read.text(name) !== undefined && (nodes === undefined || read.isFlag(name)))
       throw new InvalidArgumentError(
         `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
@@ -166,11 +169,12 @@ function archiveOf(read: SettingReader, given: string | undefined): MemberOption
 
 /** A program that can write its `archive` can also restore it, with the same credentials and key. */
 export function restoreFromOf(read: SettingReader, archive: MemberOptions['archive']): BootstrapOptions['restoreFrom'] {
-  const from = read.leading('restore', 'restore-at', 'restore-cluster')
+  const from = read.leading('restore', ...restoreDetails)
   if (from === undefined) return undefined
   const rest = withoutUndefined({
     at: read.text('restore-at'),
     cluster: read.text('restore-cluster'),
+    keepExpired: read.boolean('restore-keep-expired') || undefined,
     encryptionKey: read.archiveKeys ?? archive?.encryptionKey,
     s3: from.startsWith('s3://') ? archive?.s3 : undefined,
   })

@@ -1,6 +1,6 @@
 /**
- * Passes the locks of a local store from one owner of its directory to the next. The store's clock stops in between, so
- * a dead owner's locks are deleted instead of being left to expire.
+ * Passes the locks of a local store from one owner of its directory to the next. Leases do not run in between, so a
+ * dead owner's locks are deleted instead of being left to expire.
  *
  * Invariant: the lock of a function that was still running when its store closed stays taken for its TTL.
  */

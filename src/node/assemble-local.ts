@@ -10,9 +10,12 @@ import { withDefaults } from '../base/options/options.js'
 import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
+import { createDeferred } from '../base/waiting.js'
 import { createWarner } from '../engine/local/corruption.js'
 import { LocalEngine } from '../engine/local/local-engine.js'
 import type { LocalIdentity } from '../engine/local/local-identity.js'
+import { localMember } from '../engine/local/local-replica.js'
+import { DowntimeService } from '../engine/service/downtime.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
@@ -71,14 +74,34 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
     onFailure,
     onUpgrade,
     diskReserve,
-    isArchived: options.archive !== undefined,
   })
 }
 
-/** Builds the components on an open engine. The result's closers also close the engine. */
+/**
+ * Counts the time for which the store was closed, and deletes the keys that expired in it. The service that it resolves
+ * to keeps the saved clock up to date. Rejects with RefusedError `LONG_DOWNTIME`.
+ */
+export async function countDowntime(options: LocalOptions, engine: LocalEngine): Promise<DowntimeService> {
+  const { runtime = systemRuntime, longDowntime } = options
+  const refused = createDeferred<never>()
+  const downtime = new DowntimeService({
+    nodeId: localMember,
+    runtime,
+    source: engine,
+    ownership: new Router(localMap(engine.identity)),
+    location: engine.location,
+    longDowntime,
+    onRefused: refused.reject,
+  })
+  await Promise.race([refused.promise, downtime.opened]).finally(keepAlive(runtime))
+  return downtime
+}
+
+/** Builds the components on an open engine. The result's closers also close the engine and the downtime service. */
 export function assembleLocal(
   options: LocalOptions,
   engine: LocalEngine,
+  downtime: DowntimeService | undefined,
   createArchiver?: ArchiverFactory,
 ): LocalParts {
   const { runtime = systemRuntime } = options
@@ -134,6 +157,7 @@ export function assembleLocal(
     if (cause !== undefined) notices.reportFailure(cause)
     archiver?.close()
     expiry.close()
+    downtime?.close()
     for (const client of clients) {
       if (cause instanceof CorruptionError) client.rejectUnapplied(cause)
       client.close(cause)

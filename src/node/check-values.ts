@@ -48,8 +48,12 @@ export function checkCommon(
   checkJobStorage(jobStorage)
 }
 
-export function checkDirectoryOptions({ diskReserve, directoryTimeoutMs = 0 }: DataOptions): void {
+export function checkDirectoryOptions({ diskReserve, directoryTimeoutMs = 0, longDowntime }: DataOptions): void {
   checkTimeout('directoryTimeoutMs', directoryTimeoutMs)
+  if (longDowntime !== undefined && longDowntime !== 'count' && longDowntime !== 'ignore')
+    throw new InvalidArgumentError(
+      `Expected \`longDowntime\` to be "count" or "ignore", got ${JSON.stringify(longDowntime)}`,
+    )
   if (typeof diskReserve !== 'object') return
   const { fraction, maxBytes } = diskReserve
   const invalid = (name: string, range: string, value: number) =>

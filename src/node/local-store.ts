@@ -16,7 +16,7 @@ import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
-import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { ClosedError } from '../base/errors.js'
@@ -24,6 +24,7 @@ import { waitShape } from '../base/options/option-kinds.js'
 import { checkOptions, checkTimeout } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
+import type { DowntimeService } from '../engine/service/downtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
@@ -32,7 +33,7 @@ import { clearEarlierLocks } from '../lock/sole-owner.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
 import type { LocalMonitor } from '../status/monitor.js'
 import { prepareArchiver } from './archiving.js'
-import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
+import { assembleLocal, countDowntime, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
 import type { LocalOptions } from './options.js'
@@ -47,7 +48,7 @@ export interface LocalEvents {
 }
 
 /** Implements `openLocal`, which has checked the names and types of the options. */
-export async function openLocalStore(options: LocalOptions): Promise<LocalStore> {
+export async function openLocalStore(options: LocalOptions, { countsDowntime = true } = {}): Promise<LocalStore> {
   checkPermissionModel('local', options)
   checkLocalValues(options)
   const createArchiver = options.archive && (await prepareArchiver(options.archive))
@@ -58,15 +59,20 @@ export async function openLocalStore(options: LocalOptions): Promise<LocalStore>
     else store.fail(error)
   }
   const engine = await whenFree(options, () => openLocalEngine(options, onFailure))
+  let downtime: DowntimeService | undefined
   try {
+    // This comes first, because the TTLs that a restore writes must not be charged with earlier downtime.
+    if (countsDowntime) downtime = await countDowntime(options, engine)
+    else for (const replica of engine.replicas) replica.resume()
     const { restoreFrom, runtime = systemRuntime } = options
     const restored = restoreFrom === undefined ? undefined : await restoreLocalOnce(engine, restoreFrom, runtime)
-    store = new LocalStore(assembleLocal(options, engine, createArchiver), restored)
+    store = new LocalStore(assembleLocal(options, engine, downtime, createArchiver), restored)
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
     await clearEarlierLocks(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
     return store
   } catch (error) {
+    downtime?.close()
     await engine.close()
     throw error
   }
@@ -79,14 +85,14 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
   /** What `restoreFrom` has restored while the store was opened, with the time of an archive's restore point. */
-  readonly restored: BackupSummary | undefined
+  readonly restored: RestoreSummary | undefined
   readonly #parts: LocalParts
   readonly #shutdown: Shutdown
   #failure: unknown = null
   #closing: Promise<void> | null = null
 
   /** @internal */
-  constructor(parts: LocalParts, restored?: BackupSummary) {
+  constructor(parts: LocalParts, restored?: RestoreSummary) {
     super()
     this.restored = restored
     this.#parts = parts
@@ -141,8 +147,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * @example
    * await store.restore('./backup')
    */
-  async restore(input: RestoreInput, options?: BackupOptions): Promise<BackupSummary> {
-    return restoreLocal(this.#parts.engine, input, checkOptions(backupShapes.backup, options), this.#parts.runtime)
+  async restore(input: RestoreInput, options?: RestoreOptions): Promise<RestoreSummary> {
+    return restoreLocal(this.#parts.engine, input, checkOptions(backupShapes.restore, options), this.#parts.runtime)
   }
 
   /** Whether disk space is low, or so low that writes are refused. Undefined if the file system reports no size. */

@@ -20,7 +20,8 @@ const loadStore = onDemand(() => import('./local-store.js'))
  *
  * @throws InvalidArgumentError if an option is invalid.
  * @throws RefusedError `FOLDER_IN_USE` if the data directory is already open, or `WRONG_FOLDER` if it belongs to a
- * cluster node or has a different number of shards.
+ * cluster node or has a different number of shards; `LONG_DOWNTIME` if the store was closed for more than 30 days, in
+ * which keys would expire, and `longDowntime` is not set.
  * @throws CorruptionError if the data directory is corrupt. `salvageLocal` saves what is still readable.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @example

@@ -18,6 +18,7 @@ import { withDefaults } from '../base/options/options.js'
 import { checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
+import { createDeferred, waitAtMost } from '../base/waiting.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
 import { Reconciler } from '../cluster/balance/reconciler.js'
 import { ShardMover } from '../cluster/balance/shard-mover.js'
@@ -35,11 +36,13 @@ import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import type { BalanceContext, MemberContext } from '../cluster/member-context.js'
 import { type Controller, Membership } from '../cluster/membership.js'
 import { OldCopyWatch } from '../cluster/old-copy-watch.js'
+import { exchangeClocks } from '../cluster/peer-clocks.js'
 import { statusMethod } from '../cluster/peer-status.js'
 import { serveLinkProbes } from '../cluster/survey.js'
 import { DigestService } from '../engine/corruption/digest-service.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
+import { DowntimeService } from '../engine/service/downtime.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
@@ -94,6 +97,8 @@ interface MemberSettings extends StartupSettings, MemberEnvironment {
   readonly onNodeId: (nodeId: string) => void
   readonly onNotice: ReportNotice
   readonly createArchiver: ArchiverFactory | undefined
+  readonly onCaughtUp: () => void
+  readonly onLongDowntime: (error: unknown) => void
 }
 
 /** The components that have to be opened asynchronously, and what was read from the data directory. */
@@ -108,6 +113,7 @@ export interface Member extends Resources, MemberParts {
   readonly client: KvClient
   readonly keeper: MapKeeper
   readonly controllers: readonly Controller[]
+  readonly downtime: DowntimeService
   /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
   close(): Promise<void>
   /** After `close` has settled: resolves when the data directory is unlocked, which a hung disk delays. */
@@ -122,6 +128,13 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
   const { location, id, runtime = systemRuntime, bootstrap, requestTimeoutMs = defaultRequestTimeoutMs } = options
   const { notices } = environment
   let opened: Member | undefined
+  const openTimeoutMs = options.openTimeoutMs ?? requestTimeoutMs
+  const onFailure = (error: unknown, corruptGroup?: number) => {
+    notices.reportFailure(error, corruptGroup)
+    environment.onFailure(error, corruptGroup)
+  }
+  const refused = createDeferred<unknown>()
+  let onLongDowntime = refused.resolve
   notices.nodeId = id ?? ''
   const member = await openComponents(options, {
     ...environment,
@@ -135,13 +148,13 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     tuning: tuningOf(options.tuning),
     configuredTimers: options.tuning ?? {},
     limits: limitsOf(options.limits),
-    openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
-    onFailure: (error, corruptGroup) => {
-      notices.reportFailure(error, corruptGroup)
-      environment.onFailure(error, corruptGroup)
-    },
+    openTimeoutMs,
+    onFailure,
+    onCaughtUp: () => opened?.downtime.wake(),
+    onLongDowntime: (error) => onLongDowntime(error),
     onStatus: (status) => {
       for (const controller of opened?.controllers ?? []) controller.wake()
+      opened?.downtime.wake()
       opened?.readiness.onStatus(status)
       opened?.client.onLeader(status.group, status.leader)
       notices.reportLeader(status.group, status.leader)
@@ -165,6 +178,11 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
   })
   try {
     await member.guards.start()
+    // The wait is limited, because a sole voter must write to its log first, and its disk may be full.
+    const decision = Promise.race([refused.promise, member.downtime.opened])
+    const refusal = member.isNew ? undefined : await waitAtMost(runtime, openTimeoutMs, decision)
+    if (refusal instanceof Error) throw refusal
+    onLongDowntime = onFailure
   } catch (error) {
     await member.close().catch(() => {})
     throw error
@@ -206,6 +224,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       ...context,
       tuning,
       onStatus,
+      onCaughtUp: settings.onCaughtUp,
       initialRestore: () => router.restore,
       initialShardsOf: (group) => router.ownership.shardsOf(group),
     })
@@ -264,6 +283,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const stopLoops = () => {
     for (const controller of controllers) controller.close()
     expiry.close()
+    downtime.close()
     space.close()
   }
   const onStop = () => {
@@ -297,6 +317,14 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const indexes = new IndexExpiry(client, router)
   const { historyReaders } = service
   const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions, indexes, historyReaders })
+  const downtime: DowntimeService = new DowntimeService({
+    ...context,
+    source: host,
+    peers: exchangeClocks({ ...context, router: engine.addresses }, timers, () => downtime.refresh()),
+    location: directory.location,
+    longDowntime: options.longDowntime,
+    onRefused: settings.onLongDowntime,
+  })
   const readLocal = (key: Uint8Array) => host.replica(metaGroup)?.readLocal(key)
   const keeper: MapKeeper = new MapKeeper({
     ...context,
@@ -379,6 +407,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     readiness,
     archiver,
     controllers,
+    downtime,
     close,
     unlocked: () => storage.settled,
   }

@@ -48,7 +48,8 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release, or is running a release that is too old;
  * `NOT_EMPTY` if `bootstrap.restoreFrom` is set, but the directory belongs to a cluster that was bootstrapped without
  * it; `ID_IN_USE` if another process runs as this node; `SECOND_CLUSTER` if the node has created a cluster although it
- * is a member of another. The last two can also become the node's `failure` after it has opened.
+ * is a member of another. The last two can also become the node's `failure` after it has opened. So can `LONG_DOWNTIME`,
+ * if a sole member was stopped for more than 30 days, in which keys would expire, and `longDowntime` is not set.
  * @example
  * const transport = tcp({ listen: '127.0.0.1:7001' })
  * const node = await openNode({ id: 'a', location: './data', transport, bootstrap: true })

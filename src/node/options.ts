@@ -116,6 +116,15 @@ export interface DataOptions {
    */
   readonly diskReserve?: boolean | DiskReserve | undefined
   /**
+   * What a local store or a sole member does if its clock says that it was stopped for more than 30 days, and no other
+   * clock can confirm that. `'count'` lets the keys expire, and `'ignore'` keeps the TTLs that they had at the stop.
+   * Shorter downtime always counts. Default: opening rejects with RefusedError `LONG_DOWNTIME` if a key would expire.
+   *
+   * @example
+   * await using store = await openLocal({ location: './data', longDowntime: 'count' })
+   */
+  readonly longDowntime?: 'count' | 'ignore' | undefined
+  /**
    * Backs the store up continuously, so that it can be restored to any moment of the last week. Give every member the
    * same value: one does the work, and another takes over when it dies. Default: no archive.
    *

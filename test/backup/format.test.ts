@@ -115,7 +115,7 @@ describe('the backup file format', () => {
     const whole = encode([], 1)
     expect(`${await refusalOf(Buffer.from('{"some":"json"}'))}`).to.contain('does not begin with a backup header')
     expect(`${await refusalOf(whole.subarray(0, -1))}`).to.contain('ends early')
-    const later = await refusalOf(Buffer.from('quorate backup 2\n…'))
+    const later = await refusalOf(Buffer.from('quorate backup 3\n…'))
     expect(later).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')
     const huge = Buffer.concat([Buffer.from('quorate backup 1\n'), Buffer.alloc(8, 0xff)])
     expect(`${await refusalOf(huge)}`).to.contain('4294967295 bytes begins at byte 17')

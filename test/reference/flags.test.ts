@@ -58,7 +58,7 @@ const cases: readonly Case[] = [
   ['run word-count --out NEW --reducers 1 --prefix shop/ --seeds SEED --transport tcp.mjs', /^tea\t2\n$/],
   ['run word-count --out NEW --reducers 1 --prefix shop/ --local local', /^tea\t2\n$/],
   ...onBoth('backup NEW', / entries/),
-  [`restore backup --local NEW ${timeout}`, / entries/],
+  [`restore backup --local NEW --keep-expired ${timeout}`, / entries/],
   [`restore backup --seeds EMPTY --transport tcp.mjs ${timeout}`, / entries/],
   ['verify backup', / entries/],
   ['restore archive --at NOW --cluster ARCHIVED --local NEW', / as of /],
@@ -88,7 +88,7 @@ const reduceLine = 'reduce job.mjs --params {"by":"x"} --format text --skip-bad-
 const limits =
   '--max-key-bytes 65536 --max-value-bytes 16777216 --max-batch-operations 65536 --max-batch-bytes 33554432 --max-page-entries 100000 --max-page-bytes 4194304'
 const serveLines = [
-  `serve --id x --bootstrap x=FREE --listen FREE --advertise FREE --data NEW --restore archive --restore-at NOW --restore-cluster ARCHIVED --job-storage s3://shop/logs --archive NEW --archive-retention-ms forever --archive-interval-ms 100 --groups 1 --shards 1 --replicas 1 --name shop --election-timeout-ms 2000 --heartbeat-interval-ms 200 ${limits} --cache-bytes ${largest} --check-interval-ms ${largest} --jobs own=job.mjs --workers 1024 --task-heap 16M`,
+  `serve --id x --bootstrap x=FREE --listen FREE --advertise FREE --data NEW --restore archive --restore-at NOW --restore-cluster ARCHIVED --restore-keep-expired --long-downtime count --job-storage s3://shop/logs --archive NEW --archive-retention-ms forever --archive-interval-ms 100 --groups 1 --shards 1 --replicas 1 --name shop --election-timeout-ms 2000 --heartbeat-interval-ms 200 ${limits} --cache-bytes ${largest} --check-interval-ms ${largest} --jobs own=job.mjs --workers 1024 --task-heap 16M`,
   `serve --id NEW --listen 0 --seeds SEED --cluster-id CLUSTER --open-timeout-ms ${largest} --check-interval-ms off --zone eu-1a --dead-after-ms off --disk-reserve 5%,2G --http 0 --http-allow-remote --insecure-allow-remote --insecure-allow-plain --rejoin-if-corrupt`,
   `serve --bootstrap x=FREE --data NEW --transport tcp.mjs --directory-timeout-ms ${largest}`,
 ]

@@ -38,7 +38,7 @@ for (const { release, name, content, unpack } of allRichFixtures())
           for (const [index, at] of pointsAtMs.entries()) {
             await using store = await openLocal({
               location: join(directory, `${at}`),
-              restoreFrom: { from, at, ...access },
+              restoreFrom: { from, at, keepExpired: true, ...access },
             })
             await checkListing(store.kv, restored.points![index]!)
           }

@@ -23,6 +23,7 @@ import { toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
 import type { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
+import { isClaimName } from '../../../src/kv/claim-keys.js'
 import { isBarrierEntry, readBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
 import {
   type Command,
@@ -36,12 +37,19 @@ import {
   readLeaseAction,
 } from '../../../src/kv/codec/command.js'
 import { readNumbers, StepOutcome } from '../../../src/kv/codec/commit-step.js'
+import { isDowntimeEntry, readDowntimeEntry } from '../../../src/kv/codec/downtime-entry.js'
 import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
 import { LeaseAction } from '../../../src/kv/codec/expiry.js'
 import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { decodeInteger } from '../../../src/kv/codec/integer.js'
 import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'
-import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
+import {
+  isMoveEntry,
+  MoveAction,
+  type MovedShard,
+  type MoveEntry,
+  readMoveEntry,
+} from '../../../src/kv/codec/move-entry.js'
 import { isPinEntry, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
 import { isReleaseEntry, readReleaseEntry } from '../../../src/kv/codec/release-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
@@ -136,6 +144,8 @@ interface ReferenceShard {
   forgottenMs: number
   /** The offset of the shard's time from the group's time, with the index from which each offset applies. */
   offsets: readonly { readonly index: number; readonly offsetMs: number }[]
+  /** The downtime that has been counted against the TTLs of keys, with the index from which each total applies. */
+  downtimes: readonly { readonly index: number; readonly totalMs: number }[]
   /** Whether the group serves the shard, with the index from which each value applies. */
   ownership: readonly { readonly index: number; readonly isServed: boolean }[]
   /**
@@ -251,6 +261,11 @@ export class ReferenceMachine {
     return this.#shard(shard).offsets.findLast((offset) => offset.index <= index)!.offsetMs
   }
 
+  /** Returns how far the deadline of a key with a TTL is ahead of its shard's time. */
+  #downtimeMs(shard: number, key: string, index = Number.POSITIVE_INFINITY): number {
+    return isClaimName(key) ? 0 : this.#shard(shard).downtimes.findLast((each) => each.index <= index)!.totalMs
+  }
+
   #timeIn(shard: number): number {
     return this.#timeMs + this.#offsetMs(shard)
   }
@@ -295,17 +310,18 @@ export class ReferenceMachine {
       shard.owner = { group: entry.group, epoch: epoch + 1 }
       shard.arriving = 0
     } else if (entry.action === MoveAction.install && isDone && shard.arriving === epoch) {
-      this.#installShard(index, number, this.#options.sourceOf(number, epoch, this.#options.group), entry.state.timeMs)
+      this.#installShard(index, number, this.#options.sourceOf(number, epoch, this.#options.group), entry.state)
       setServed(true)
     }
   }
 
   /** Takes over a shard's state from another group, effective from this index. */
-  #installShard(index: number, number: number, source: ReferenceMachine, timeMs: number): void {
+  #installShard(index: number, number: number, source: ReferenceMachine, { timeMs, downtimeMs }: MovedShard): void {
     const { revision, expiryWatermark, forgottenMs } = source.#shard(number)
     const shard = this.#shard(number)
     const offsets = [...shard.offsets, { index, offsetMs: timeMs - this.#timeMs }]
-    Object.assign(shard, { revision, expiryWatermark, forgottenMs, offsets, owner: null, arriving: 0 })
+    const downtimes = [...shard.downtimes, { index, totalMs: downtimeMs }]
+    Object.assign(shard, { revision, expiryWatermark, forgottenMs, offsets, downtimes, owner: null, arriving: 0 })
     this.steps.set(index, number, source.steps.at(number))
     if (this.steps.at(number).parts.length > 0) this.#options.reach('prepared-part-moved')
     for (const [key, value] of source.values) {
@@ -363,7 +379,7 @@ export class ReferenceMachine {
     if (expiry === undefined) return Number.POSITIVE_INFINITY
     const expiresAtMs =
       'expiresAtMs' in expiry
-        ? expiry.expiresAtMs
+        ? expiry.expiresAtMs - this.#downtimeMs(this.#shardOf(key), key, index)
         : this.#leaseExpiries.get(expiry.lease)!.findLast((end) => end.index <= index)!.expiresAtMs
     // The core's internal entries are not applied and have no timestamp.
     let timeMs: number | undefined
@@ -399,6 +415,7 @@ export class ReferenceMachine {
     const expected = this.expect(index, data, proposed)
     // Barriers and pins are checked through the backups and snapshots that they produce.
     if (isBarrierEntry(data) || isPinEntry(data)) return null
+    if (isDowntimeEntry(data)) return results.length === 0 ? null : 'R14'
     const commands =
       isExpiryEntry(data) || isRetentionEntry(data) || isReleaseEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
@@ -427,6 +444,14 @@ export class ReferenceMachine {
     }
     if (isReleaseEntry(data)) {
       this.#timeMs = Math.max(this.#timeMs, readReleaseEntry(data).stampMs)
+      return []
+    }
+    if (isDowntimeEntry(data)) {
+      const { stampMs, downtimeMs, shards } = readDowntimeEntry(data)
+      this.#timeMs = Math.max(this.#timeMs, stampMs)
+      if (downtimeMs > 0) this.#options.reach('downtime-counted')
+      for (const shard of shards.map((number) => this.#shard(number)))
+        shard.downtimes = [...shard.downtimes, { index, totalMs: shard.downtimes.at(-1)!.totalMs + downtimeMs }]
       return []
     }
     if (isRetentionEntry(data)) {
@@ -533,7 +558,7 @@ export class ReferenceMachine {
     for (const { name, value, expiry: requested } of writes) {
       const before = this.values.get(name)
       if (value === null && before === undefined) continue
-      const expiry = requested === keepExpiry ? before?.expiry : this.#resolveExpiry(shard, requested)!
+      const expiry = requested === keepExpiry ? before?.expiry : this.#resolveExpiry(shard, name, requested)!
       changes.set(name, value && { version: (before?.version ?? 0) + 1, value: toLatin1(value), expiry })
     }
     return this.#change(index, shard, changes)
@@ -577,6 +602,7 @@ export class ReferenceMachine {
         expiryWatermark: 0,
         forgottenMs: 0,
         offsets: [{ index: 0, offsetMs: 0 }],
+        downtimes: [{ index: 0, totalMs: 0 }],
         ownership: [{ index: 0, isServed: this.#options.isInitial(shard) }],
         owner: null,
         arriving: 0,
@@ -590,7 +616,8 @@ export class ReferenceMachine {
     const { stampMs, items } = readExpiryEntry(data)
     this.#timeMs = Math.max(this.#timeMs, stampMs)
     for (const { kind, shard, sinceMs, ttlMs, id } of items) {
-      if (!this.serves(shard) || this.#timeIn(shard) <= sinceMs + ttlMs) continue
+      const downtimeMs = kind === ExpiryKind.key ? this.#downtimeMs(shard, keyText(id)) : 0
+      if (!this.serves(shard) || this.#timeIn(shard) + downtimeMs <= sinceMs + ttlMs) continue
       if (kind === ExpiryKind.key) {
         const key = keyText(id)
         const expiry = this.values.get(key)?.expiry
@@ -633,10 +660,14 @@ export class ReferenceMachine {
   }
 
   /** Resolves the expiry that a write requests. Returns null if its lease no longer exists. */
-  #resolveExpiry(shard: number, requested: WantedLifetime): ReferenceExpiry | null {
+  #resolveExpiry(shard: number, key: string, requested: WantedLifetime): ReferenceExpiry | null {
     if (requested === undefined) return undefined
     if (typeof requested === 'number')
-      return { expiresAtMs: this.#timeIn(shard) + requested, ttlMs: requested, sinceUs: this.#proposedUs }
+      return {
+        expiresAtMs: this.#timeIn(shard) + this.#downtimeMs(shard, key) + requested,
+        ttlMs: requested,
+        sinceUs: this.#proposedUs,
+      }
     const lease = `${shard}/${toLatin1(requested)}`
     return this.#leases.has(lease) ? { lease } : null
   }
@@ -690,7 +721,7 @@ export class ReferenceMachine {
     }
     switch (type) {
       case CommandType.put: {
-        const expiry = this.#resolveExpiry(shard, command.lifetime)
+        const expiry = this.#resolveExpiry(shard, key, command.lifetime)
         if (expiry === null) return without(CommandStatus.leaseLost, 0, raised - 1)
         const written = { version: version + 1, value: toLatin1(command.value!), expiry }
         return {
@@ -742,7 +773,7 @@ export class ReferenceMachine {
       switch (kind) {
         case StepKind.put: {
           const version = (now?.version ?? 0) + 1
-          const expiry = this.#resolveExpiry(shard, requested)
+          const expiry = this.#resolveExpiry(shard, key, requested)
           if (expiry === null) lost.add(key)
           else lost.delete(key)
           changes.set(key, { version, value: toLatin1(value!), expiry: expiry ?? undefined })

@@ -56,7 +56,12 @@ async function* backupOf(selection: Selection, signal: AbortSignal): AsyncGenera
     await collect(selection, point, records)
     const encoder = new BackupEncoder()
     const id = backupIdOf(timeline, selection.point)
-    yield encoder.head({ id, clusterId: timeline.clusterId, shards: point.revisions.length })
+    yield encoder.head({
+      id,
+      clusterId: timeline.clusterId,
+      shards: point.revisions.length,
+      takenAtMs: selection.point.atMs,
+    })
     let count = 0
     for await (const page of records.pages()) {
       signal.throwIfAborted()

@@ -8,7 +8,7 @@ import { fromLatin1 } from '../../base/bytes.js'
 import { RefusedError } from '../../base/errors.js'
 import { localGroup } from '../../engine/local/local-engine.js'
 import { decodeIdentity, defaultShards, UnknownVersionError } from '../../engine/local/local-identity.js'
-import { localVersion } from '../../engine/storage/directory/format-version.js'
+import { indexedLocalVersion } from '../../engine/storage/directory/format-version.js'
 import type { Cursor, DamagedDatabase, Found } from '../../engine/storage/leveldb/corruption/damaged-database.js'
 import { succeeds } from '../../engine/storage/leveldb/corruption/damaged-table.js'
 import type { Gap } from '../../engine/storage/leveldb/corruption/items.js'
@@ -56,11 +56,11 @@ export class DamagedState {
     const pointer = database.get(pointerKey(localGroup))
     const sampleOf = (area: number) =>
       sample(database.cursor(areaPrefix(localGroup, area), areaPrefix(localGroup, area + 1)))
-    const isOld = identity !== undefined && identity.version < localVersion && stored.doubt === undefined
+    const isOld = identity !== undefined && identity.version < indexedLocalVersion && stored.doubt === undefined
     const isMigrated = pointer.value !== null || (!isOld && sampleOf(1).keys.length > 0)
     this.#prefix = areaPrefix(localGroup, isMigrated ? 1 : 0)
     const { keys = [], hasChecksums = false } = identity === undefined ? sampleOf(isMigrated ? 1 : 0) : {}
-    this.isIndexed = isMigrated || (identity?.version ?? 0) >= localVersion || hasChecksums
+    this.isIndexed = isMigrated || (identity?.version ?? 0) >= indexedLocalVersion || hasChecksums
     this.id = identity?.id ?? 'unknown'
     this.shards = identity?.shards ?? inferShards(keys.map((key) => key.slice(this.#prefix.length)))
     if (identity === undefined)

@@ -11,11 +11,13 @@
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
 import { systemRuntime } from '../../base/runtime.js'
-import { RecordType, restoreKey, shardPrefix, timeKey } from '../../engine/machine/records/records.js'
+import { ClocksRecord } from '../../engine/machine/records/clocks-record.js'
+import { clocksKey, RecordType, restoreKey, shardPrefix, timeKey } from '../../engine/machine/records/records.js'
 import { RestorePhase, RestoreRecord } from '../../engine/machine/records/restore-record.js'
 import { ShardRecord } from '../../engine/machine/records/shard-record.js'
 import { TimeRecord } from '../../engine/machine/records/time-record.js'
 import { readValueFields, type ValueFields } from '../../engine/machine/records/value-record.js'
+import { downtimeFor } from '../../engine/machine/shard-states.js'
 import { succeeds } from '../../engine/storage/leveldb/corruption/damaged-table.js'
 import {
   recordPrefixLength,
@@ -53,7 +55,11 @@ type Steps = Generator<SavedEntry | null, void>
 export class KeySalvage {
   /** The highest revision so far. It is final when `entries` has ended. */
   revision = 0
+  /** The wall clock at the store's last write, or null if that is unknown. */
+  readonly stoppedAtMs: number | null
   readonly #state: DamagedState
+  /** Undefined if it is lost. */
+  readonly #downtimeMs: number | undefined
   readonly #findings: Findings
   readonly #time: { readonly record: TimeRecord | undefined; readonly isCertain: boolean }
   /** The gaps among the values. */
@@ -64,6 +70,9 @@ export class KeySalvage {
     this.#state = state
     this.#findings = findings
     this.#time = state.read(timeKey, (bytes) => TimeRecord.decode(new Reader(bytes)))
+    const { record: clocks, isCertain } = state.read(clocksKey, (bytes) => ClocksRecord.decode(new Reader(bytes)))
+    this.stoppedAtMs = (this.#time.record && clocks?.wallClockMsAt(this.#time.record.timeMs)) ?? null
+    this.#downtimeMs = isCertain ? (clocks?.downtimeMs ?? 0) : undefined
   }
 
   *entries(): Steps {
@@ -207,13 +216,14 @@ export class KeySalvage {
     const { version, revision, value, expiry } = fields
     this.revision = Math.max(this.revision, revision)
     const entry = { key: fromLatin1(name), version, revision, value }
-    const { record: time, isCertain } = this.#time
+    const isCertain = this.#time.isCertain && this.#downtimeMs !== undefined
+    const timeMs = (this.#time.record?.timeMs ?? 0) + downtimeFor({ downtimeMs: this.#downtimeMs ?? 0 }, name)
     const hasTtl = typeof expiry === 'number'
     const cause = doubt ?? (hasTtl && !isCertain ? 'the log time is lost, so its TTL may be too long' : undefined)
     if (cause !== undefined) this.#findings.key('doubtful', name, cause)
     return {
       ...entry,
-      expiry: hasTtl ? Math.max(expiry - (time?.timeMs ?? 0), 0) : expiry === undefined ? undefined : 'lease',
+      expiry: hasTtl ? Math.max(expiry - timeMs, 0) : expiry === undefined ? undefined : 'lease',
     }
   }
 

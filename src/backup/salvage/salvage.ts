@@ -104,7 +104,12 @@ async function salvage(
       yield [[revisionKey, new Writer(8).varint(keys.revision).finish()]]
     })()
     const part = { next: async () => (await slices.next()).value ?? null, close: () => {} }
-    const head = { clusterId: state.id, shards: state.shards, openBackupParts: async () => [part] }
+    const head = {
+      clusterId: state.id,
+      shards: state.shards,
+      stoppedAtMs: keys.stoppedAtMs,
+      openBackupParts: async () => [part],
+    }
     const progress = await writeBackup(writable, head, { signal, onProgress: options.onProgress }, systemRuntime)
     const { lost, doubtful, range } = findings.counts
     return { ...progress, isComplete: lost + doubtful + range === 0, findings: findings.counts }

@@ -130,9 +130,12 @@ export class InitialRestorer {
       onNotice('info', `restoring ${path}: ${entries} entries so far`, { code: 'RESTORE_PROGRESS' })
     }
     const options = { signal: this.#closing.signal, onProgress }
-    const { entries, pointAtMs } = await withRestoreFrom(source, () => this.#backups.restore(source, options))
+    const { entries, expired, pointAtMs } = await withRestoreFrom(source, () => this.#backups.restore(source, options))
     const point = pointAtMs === undefined ? '' : `, as of ${formatDateMs(pointAtMs)}`
-    onNotice('info', `restored ${entries} entries from ${path}${point}`, { code: 'RESTORE_PROGRESS' })
+    const omitted = expired === 0 ? '' : `, without ${expired} that have expired since`
+    onNotice('info', `restored ${entries - expired} entries from ${path}${point}${omitted}`, {
+      code: 'RESTORE_PROGRESS',
+    })
   }
 
   close(): void {

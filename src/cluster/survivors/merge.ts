@@ -54,13 +54,18 @@ export async function mergeSurvivors(
     const { copy, group, destination = group } = owners[shard]!
     return copy === 'latest' && [group, destination].every((id) => sources.get(id)?.hasMajority)
   })
-  const parts = used.map(({ state }) => {
+  // The survivors of different groups may have stopped at different times. The backup is of the latest.
+  const stops = used.map(({ machine }) => machine.clocks?.wallClockMsAt(machine.timeMs))
+  const knownStops = stops.filter((each) => each !== undefined)
+  const stoppedAtMs = knownStops.length === 0 ? null : Math.max(...knownStops)
+  const parts = used.map(({ state }, at) => {
     const backup = new GroupBackup(state)
+    if (stops[at] !== undefined) backup.lagMs = stoppedAtMs! - stops[at]
     backup.settle(shards, committed)
     backup.finish()
     return partOf(backup)
   })
-  const source = { clusterId, shards, openBackupParts: async () => parts }
+  const source = { clusterId, shards, stoppedAtMs, openBackupParts: async () => parts }
   return {
     ...(await writeBackup(writable, source, { signal, onProgress }, runtime)),
     clusterId,

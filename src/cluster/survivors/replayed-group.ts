@@ -98,8 +98,8 @@ export class ReplayedGroup {
   setRevision(shard: number, revision: number): void {
     const { store } = this.state
     const key = shardPrefix(shard, RecordType.shard)
-    const { expiryWatermark = 0, forgottenMs = 0 } = (store.get(key) as ShardRecord | undefined) ?? {}
-    store.set(key, new ShardRecord(revision, expiryWatermark, forgottenMs, 0))
+    const { expiryWatermark = 0, forgottenMs = 0, downtimeMs = 0 } = (store.get(key) as ShardRecord | undefined) ?? {}
+    store.set(key, new ShardRecord(revision, expiryWatermark, forgottenMs, 0, downtimeMs))
   }
 
   /**

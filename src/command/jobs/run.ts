@@ -10,7 +10,7 @@
 import { createReadStream } from 'node:fs'
 import { readdir, stat } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
@@ -249,8 +249,9 @@ async function openLocalEngine(directory: string, jobs: Record<string, URL>, cli
   }
   if (cliOptions['local'] !== undefined) return openExistingLocal(cliOptions['local'], options)
   if (cliOptions['resume'] === undefined) return (await import('../../node/file-jobs.js')).openFileJobs(options)
-  const { openLocal } = await import('../../node/local.js')
-  return openLocal({ ...options, location: join(directory, 'store'), shards: 1 })
+  const { openLocalStore } = await import('../../node/local-store.js')
+  // The job's record has a TTL, but an interrupted run may be resumed at any later time.
+  return openLocalStore({ ...options, location: resolve(directory, 'store'), shards: 1 }, { countsDowntime: false })
 }
 
 async function print(directory: string, signal: AbortSignal): Promise<void> {

@@ -17,7 +17,7 @@ import type { KV } from '../../kv/kv.js'
 import { defaultLimits, type Limits, limitsOf } from '../../kv/limits.js'
 import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
-import { checkStoreOptions, openClient, storeOptions } from '../client.js'
+import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
 import { inputOf, inputOptions } from '../jobs/job-input.js'
@@ -118,8 +118,7 @@ async function openStore(
   signal: AbortSignal,
 ): Promise<{ readonly kv: KV; close(): Promise<unknown> }> {
   if (local === undefined) return unlessAborted(openClient(cluster, { limits }), signal)
-  const { openLocal } = await import('../../node/local.js')
-  return openLocal({ location: local, limits })
+  return openLocalDirectory({ location: local, limits })
 }
 
 async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {

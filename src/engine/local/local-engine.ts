@@ -21,7 +21,7 @@ import type { ReplicaSource } from '../service/served-replica.js'
 import type { DiskReserve } from '../service/space-monitor.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
-import { archivedLocalVersion, identityKey } from '../storage/directory/format-version.js'
+import { identityKey, localVersion } from '../storage/directory/format-version.js'
 import { migrateState } from '../storage/directory/migrate-state.js'
 import { directoryKinds } from '../storage/directory/upgrade.js'
 import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'
@@ -60,7 +60,6 @@ export interface LocalEngineOptions {
   /** The number of shards. If undefined, a new directory gets 64 and an existing one keeps its own. */
   readonly shards: number | undefined
   readonly diskReserve?: boolean | DiskReserve | undefined
-  readonly isArchived?: boolean
   readonly cacheBytes: number
   readonly recordCacheBytes: number
   readonly historyBytes?: number | undefined
@@ -82,7 +81,6 @@ export class LocalEngine implements ReplicaSource {
   readonly #checkpoints: StateCheckpoints
   readonly #replica: LocalReplica
   #identity: LocalIdentity = { shards: 0, id: '' }
-  #recordsExpiry = false
 
   static open(options: LocalEngineOptions): Promise<LocalEngine> {
     return LocalEngine.#openDirectory(options).catch((error: unknown) => {
@@ -173,7 +171,7 @@ export class LocalEngine implements ReplicaSource {
       historyBytes: fitToVolume(options.historyBytes ?? historyBytes, directory.volume),
       maxBacklogBytes: () => fitBacklog(backlogBytes, directory.volume, 1),
       historyJoinBytes: 1024,
-      recordsExpiry: () => this.#recordsExpiry,
+      recordsExpiry: () => true,
       oldVersionBytes: options.oldVersionBytes ?? oldVersionBytes,
     })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
@@ -209,22 +207,20 @@ export class LocalEngine implements ReplicaSource {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
     }
-    const wasArchived = found?.version === archivedLocalVersion
-    this.#recordsExpiry = wasArchived || this.#options.isArchived === true
-    if (found === undefined || this.#recordsExpiry !== wasArchived) await this.#storeIdentity()
+    if (found?.version !== localVersion) await this.#storeIdentity()
     this.#loadMetadata()
   }
 
   /** Reads the records that every request and timer depends on, so that opening fails if one of them is corrupt. */
   #loadMetadata(): void {
     const { machine } = this.#replica
-    void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen]
+    void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen, machine.clocks]
     for (let shard = 0; shard < this.#identity.shards; shard++) machine.revisionOf(shard)
   }
 
   async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
-    batch.put(identityKey, encodeIdentity(this.#identity, this.#recordsExpiry ? archivedLocalVersion : undefined))
+    batch.put(identityKey, encodeIdentity(this.#identity))
     try {
       await batch.write({ sync: true })
     } catch (error) {

@@ -18,8 +18,8 @@ export class UnknownVersionError extends CorruptionError {
   override readonly name = 'CorruptionError'
 }
 
-export function encodeIdentity({ shards, id }: LocalIdentity, version = localVersion): Uint8Array {
-  return new Writer(16).u8(localKind).u8(version).varint(shards).raw(Buffer.from(id, 'hex')).finish()
+export function encodeIdentity({ shards, id }: LocalIdentity): Uint8Array {
+  return new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex')).finish()
 }
 
 /** Decodes the identity of the directory `location`. A new directory has none. */

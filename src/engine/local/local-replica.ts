@@ -15,7 +15,8 @@ import type { Runtime } from '../../base/runtime.js'
 import type { CommandResult } from '../../kv/codec/command.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 import { LogClock } from '../machine/log-clock.js'
-import type { Corruption, ReadReply, ServedReplica, WriteReply } from '../service/served-replica.js'
+import type { TimedReplica } from '../service/downtime.js'
+import type { Corruption, ReadReply, WriteReply } from '../service/served-replica.js'
 import type { StateStore } from '../storage/state/state-store.js'
 
 /**
@@ -23,6 +24,9 @@ import type { StateStore } from '../storage/state/state-store.js'
  * shared with the application.
  */
 const applySliceMs = 8
+
+/** The name under which a local store saves its clock. */
+export const localMember = 'local'
 
 export interface LocalReplicaOptions {
   readonly group: number
@@ -45,11 +49,14 @@ interface Applied {
   readonly reply: WriteReply
 }
 
-export class LocalReplica implements ServedReplica {
+export class LocalReplica implements TimedReplica {
   readonly group: number
   readonly machine: KvMachine
   readonly isLeader = true
   readonly isCurrent = true
+  readonly configuration = { voters: [localMember], learners: [], votersOutgoing: [] }
+  /** No request waits for this, because the store opens only afterwards. */
+  awaitsDowntime = true
   readonly leaderNode = ''
   readonly term = 0
   readonly assent = undefined
@@ -79,6 +86,14 @@ export class LocalReplica implements ServedReplica {
 
   get stopped(): boolean {
     return this.#stopped
+  }
+
+  get isCaughtUp(): boolean {
+    return !this.#stopped
+  }
+
+  resume(): void {
+    this.awaitsDowntime = false
   }
 
   logTimeMs(): number {

@@ -84,29 +84,30 @@ export class Commands {
     }
     if (type === CommandType.transaction) return this.#transact(shard, command, session)
     if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
-    const slot = this.#values.slot(command.keyText)
+    const name = command.keyText
+    const slot = this.#values.slot(name)
     const before = slot.record as ValueRecord | null
     if (!meetsConditions(command, before)) return refusalFor(before, CommandStatus.conditionFailed)
     switch (type) {
       case CommandType.put:
-        return this.#put(shard, command, slot)
+        return this.#put(shard, command, name, slot)
       case CommandType.delete:
         return this.#delete(shard, slot)
       case CommandType.increment:
-        return this.#increment(shard, command, slot)
+        return this.#increment(shard, command, name, slot)
       default:
         return type satisfies never
     }
   }
 
-  #put(shard: ShardState, command: CommandInBatch, slot: Slot): CommandResult {
+  #put(shard: ShardState, command: CommandInBatch, name: string, slot: Slot): CommandResult {
     const before = slot.record as ValueRecord | null
     const refusal = this.#writer.attachRefusal(shard, command, before)
     if (refusal !== null) return refusal
     const version = (before?.version ?? 0) + 1
     const revision = incrementRevision(shard)
     const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
-    const expiry = this.#writer.resolveExpiry(shard, command.lifetime)
+    const expiry = this.#writer.resolveExpiry(shard, name, command.lifetime)
     this.#writer.write(shard, slot, new ValueRecord(version, revision, value, expiry), revision)
     return { status: CommandStatus.ok, version, revision }
   }
@@ -117,7 +118,7 @@ export class Commands {
   }
 
   /** The command's TTL or lease applies only if it creates the key. An existing counter keeps its own. */
-  #increment(shard: ShardState, command: CommandInBatch, slot: Slot): CommandResult {
+  #increment(shard: ShardState, command: CommandInBatch, name: string, slot: Slot): CommandResult {
     const before = slot.record as ValueRecord | null
     const current = before === null ? 0n : parseInteger(before.value)
     if (current === null) return refusalFor(before, CommandStatus.notANumber)
@@ -128,7 +129,7 @@ export class Commands {
     const version = (before?.version ?? 0) + 1
     const revision = incrementRevision(shard)
     const body = formatInteger(sum)
-    const expiry = before === null ? this.#writer.resolveExpiry(shard, command.lifetime) : before.expiry
+    const expiry = before === null ? this.#writer.resolveExpiry(shard, name, command.lifetime) : before.expiry
     this.#writer.write(shard, slot, new ValueRecord(version, revision, body, expiry), revision)
     return { status: CommandStatus.ok, version, revision, body }
   }
@@ -157,7 +158,7 @@ export class Commands {
     for (const [key, stored] of writes) {
       const record =
         stored &&
-        new ValueRecord(stored.version, revision, stored.value, this.#writer.resolveExpiry(shard, stored.lifetime))
+        new ValueRecord(stored.version, revision, stored.value, this.#writer.resolveExpiry(shard, key, stored.lifetime))
       this.#writer.write(shard, slots.get(key)!, record, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision, body }

@@ -8,9 +8,12 @@
  *    reads nothing else.
  * 3. A lease lists exactly the keys whose records name it. Both sides are written in the same flush.
  * 4. This class never expires anything on its own. Only a log entry (expiry-entry.ts) or a client's command does.
+ * 5. The index mixes two clocks, because the deadlines of keys include the shard's downtime (shard-states.ts). The
+ *    earliest deadline is always kept in the shard's time.
  */
 
 import { CorruptionError } from '../../base/errors.js'
+import { isClaimName } from '../../kv/claim-keys.js'
 import type { StoredExpiry } from '../../kv/codec/expiry.js'
 import { ExpiryKind } from '../../kv/codec/expiry-entry.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
@@ -18,6 +21,7 @@ import type { StateStore } from '../storage/state/state-store.js'
 import type { Pins } from './pins/pins.js'
 import { deadline, LeaseRecord } from './records/lease-record.js'
 import { RecordType, shardPrefix } from './records/records.js'
+import type { ShardStates } from './shard-states.js'
 
 const timeChars = 6
 const shardPrefixChars = 3
@@ -30,13 +34,20 @@ export interface Deadline {
   readonly id: string
 }
 
+/** Whether a deadline includes its shard's downtime. */
+export function countsDowntime({ kind, id }: Deadline): boolean {
+  return kind === ExpiryKind.key && !isClaimName(id)
+}
+
 export class ExpiryIndex {
   readonly #store: StateStore
   readonly #pins: Pins
+  readonly #shards: ShardStates
   /** For each shard, a log time before which nothing expires. Nothing is known about a shard without an entry. */
   readonly #earliest = new Map<number, number>()
 
-  constructor(store: StateStore, pins: Pins) {
+  constructor(store: StateStore, pins: Pins, shards: ShardStates) {
+    this.#shards = shards
     this.#pins = pins
     this.#store = store
   }
@@ -79,7 +90,13 @@ export class ExpiryIndex {
   #add(shard: number, added: Deadline): void {
     this.#store.create(deadlineKey(shard, added), deadline)
     const earliestMs = this.#earliest.get(shard)
-    if (earliestMs !== undefined && added.expiresAtMs < earliestMs) this.#earliest.set(shard, added.expiresAtMs)
+    if (earliestMs !== undefined) this.#earliest.set(shard, Math.min(earliestMs, this.dueMs(shard, added)))
+  }
+
+  /** Returns a deadline in the shard's time. */
+  dueMs(shard: number, deadline: Deadline): number {
+    const { downtimeMs } = this.#shards.get(shard)
+    return deadline.expiresAtMs - (downtimeMs > 0 && countsDowntime(deadline) ? downtimeMs : 0)
   }
 
   lease(shard: number, id: string): LeaseRecord | undefined {

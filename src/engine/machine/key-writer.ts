@@ -15,7 +15,7 @@ import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { LeaseRecord } from './records/lease-record.js'
 import { ValueRecord } from './records/value-record.js'
-import { incrementRevision, type ShardState, type ShardStates } from './shard-states.js'
+import { downtimeFor, incrementRevision, type ShardState, type ShardStates } from './shard-states.js'
 import type { RecentWrites } from './transactions/recent-writes.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
@@ -66,7 +66,7 @@ export class KeyWriter {
       const before = slot.record as ValueRecord | null
       if (value === null && before === null) continue
       revision ||= incrementRevision(shard)
-      const stored = expiry === keepExpiry ? before?.expiry : this.resolveExpiry(shard, expiry)
+      const stored = expiry === keepExpiry ? before?.expiry : this.resolveExpiry(shard, name, expiry)
       this.write(shard, slot, value && new ValueRecord((before?.version ?? 0) + 1, revision, value, stored), revision)
     }
     return revision
@@ -97,8 +97,9 @@ export class KeyWriter {
     this.#history.drop(shard.shard)
   }
 
-  resolveExpiry(shard: ShardState, requested: WantedLifetime): StoredExpiry {
-    return typeof requested === 'number' ? this.#shards.timeIn(shard) + requested : requested && toLatin1(requested)
+  resolveExpiry(shard: ShardState, name: string, requested: WantedLifetime): StoredExpiry {
+    if (typeof requested === 'number') return this.#shards.timeIn(shard) + downtimeFor(shard, name) + requested
+    return requested && toLatin1(requested)
   }
 
   /** Returns a failure if the key cannot be attached to the command's lease, or null if it can or there is no lease. */

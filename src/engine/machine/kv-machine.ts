@@ -13,6 +13,7 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { isBarrierEntry, readBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import { type CommandResult, readBatch } from '../../kv/codec/command.js'
+import { isDowntimeEntry, readDowntimeEntry } from '../../kv/codec/downtime-entry.js'
 import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expiry-entry.js'
 import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
 import { isPinEntry, readPinStep } from '../../kv/codec/pin-protocol.js'
@@ -31,6 +32,7 @@ import { KeyWriter } from './key-writer.js'
 import { isHeld, Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
 import { Pins } from './pins/pins.js'
+import type { ClocksRecord } from './records/clocks-record.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import { OwnershipPhase, type ShardOwnership } from './records/shard-ownership.js'
 import type { ValueRecord } from './records/value-record.js'
@@ -38,7 +40,7 @@ import { Restoration } from './restoration.js'
 import { Sessions } from './sessions.js'
 import { ShardCensus } from './shard-census.js'
 import { ShardExport } from './shard-export.js'
-import { offsetOf, ShardStates } from './shard-states.js'
+import { downtimeFor, offsetOf, ShardStates } from './shard-states.js'
 import { KeyLocks } from './transactions/key-locks.js'
 import { RecentWrites } from './transactions/recent-writes.js'
 import { Transactions } from './transactions/transactions.js'
@@ -123,7 +125,7 @@ export class KvMachine {
     })
     const values = new Values(store, this.pins)
     this.#values = values
-    this.expiries = new ExpiryIndex(store, this.pins)
+    this.expiries = new ExpiryIndex(store, this.pins, this.#shards)
     this.census = new ShardCensus(store, values, (shard) => this.serves(shard))
     this.pages = new PageReader(store, values)
     const revisionOf = (shard: number) => this.revisionOf(shard)
@@ -169,6 +171,11 @@ export class KvMachine {
     return this.#shards.timeMs
   }
 
+  /** The members' saved wall clocks, or null if none were ever saved. */
+  get clocks(): ClocksRecord | null {
+    return this.#shards.clocks
+  }
+
   /**
    * Applies the data of one log entry, and returns one result per command, in order. Throws CorruptionError if the data
    * is malformed, in which case the group must stop.
@@ -186,6 +193,7 @@ export class KvMachine {
     }
     if (isExpiryEntry(data)) return this.#expire(data)
     if (isRetentionEntry(data)) return this.#retainHistory(data)
+    if (isDowntimeEntry(data)) return this.#countDowntime(data)
     if (isReleaseEntry(data)) {
       const { stampMs, revisions } = readReleaseEntry(data)
       this.#shards.advance(stampMs)
@@ -245,7 +253,7 @@ export class KvMachine {
       const timeMs = this.#shards.timeIn(state)
       const name = toLatin1(id)
       if (kind === ExpiryKind.session) this.#sessions.expire(state, name, sinceMs, ttlMs, timeMs)
-      else if (!isExpired(sinceMs, ttlMs, timeMs)) continue
+      else if (!isExpired(sinceMs, ttlMs, timeMs + (kind === ExpiryKind.key ? downtimeFor(state, name) : 0))) continue
       else if (kind === ExpiryKind.lease) {
         const lease = this.expiries.lease(shard, name)
         if (lease?.sinceMs !== sinceMs || lease.ttlMs !== ttlMs) continue
@@ -258,6 +266,15 @@ export class KvMachine {
         else this.#writer.delete(state, slot)
       }
     }
+    return []
+  }
+
+  #countDowntime(data: Uint8Array): CommandResult[] {
+    const entry = readDowntimeEntry(data)
+    const shards = entry.shards.filter((shard) => isHeld(this.ownershipOf(shard)))
+    this.#shards.advance(entry.stampMs)
+    this.#shards.countDowntime({ ...entry, shards })
+    for (const shard of shards) this.expiries.invalidateShard(shard)
     return []
   }
 
@@ -296,9 +313,20 @@ export class KvMachine {
     return (this.#shards.ownershipOf(shard)?.phase ?? OwnershipPhase.serving) === OwnershipPhase.serving
   }
 
-  /** Returns how far the shard's own time is ahead of log time. All expiry times in the shard use the shard's time. */
+  /** Returns how far the shard's own time is ahead of log time. */
   offsetMs(shard: number): number {
     return offsetOf(this.#shards.get(shard))
+  }
+
+  /** Returns the downtime that has been counted against the TTLs of a shard's keys. */
+  downtimeMs(shard: number): number {
+    return this.#shards.get(shard).downtimeMs
+  }
+
+  /** Converts the stored deadline of a key with a TTL to the group's log time. */
+  toLogTimeMs(shard: number, name: string, deadlineMs: number): number {
+    const state = this.#shards.get(shard)
+    return deadlineMs - downtimeFor(state, name) - offsetOf(state)
   }
 
   /** Counts a read towards the shard's load. */
@@ -356,7 +384,8 @@ export class KvMachine {
     const record = this.read(key)
     if (record === undefined) return undefined
     const { expiry = Number.POSITIVE_INFINITY } = record
-    return (typeof expiry === 'number' ? expiry : this.expiries.leaseUntilMs(shard, expiry)) - this.offsetMs(shard)
+    if (typeof expiry === 'number') return this.toLogTimeMs(shard, toLatin1(key), expiry)
+    return this.expiries.leaseUntilMs(shard, expiry) - this.offsetMs(shard)
   }
 
   /** Yields a shard's session records, a page at a time. Records that are in memory reflect later changes. */

@@ -17,6 +17,7 @@ import type { Page } from './page-content.js'
 import type { UnfinishedRead } from './page-reader.js'
 import type { OldVersion, OldVersions, Pin } from './pins/pin.js'
 import type { ValueRecord } from './records/value-record.js'
+import { downtimeFor } from './shard-states.js'
 
 /** It sorts after every Latin-1 string. */
 const afterAllKeys = '\u0100'
@@ -55,8 +56,9 @@ export class PinnedReader {
     if (record === undefined) return undefined
     const { expiry = Number.POSITIVE_INFINITY } = record
     const isLeased = typeof expiry === 'string'
-    const untilMs = isLeased ? this.#leaseUntilMs(shard, expiry) : expiry
-    return { ttlMs: Math.max(untilMs - this.#pin.point.shards.get(shard)!.timeMs, 0), isLeased }
+    const point = this.#pin.point.shards.get(shard)!
+    const untilMs = isLeased ? this.#leaseUntilMs(shard, expiry) : expiry - downtimeFor(point, toLatin1(key))
+    return { ttlMs: Math.max(untilMs - point.timeMs, 0), isLeased }
   }
 
   #leaseUntilMs(shard: number, id: string): number {

@@ -17,7 +17,7 @@ import { restoreKey } from './records/records.js'
 import { RestorePhase, RestoreRecord } from './records/restore-record.js'
 import { OwnershipPhase } from './records/shard-ownership.js'
 import { ValueRecord } from './records/value-record.js'
-import { offsetOf, raiseRevision, type ShardStates } from './shard-states.js'
+import { downtimeFor, offsetOf, raiseRevision, type ShardStates } from './shard-states.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
 
@@ -104,7 +104,7 @@ export class Restoration {
       version,
       revision,
       value,
-      typeof expiry === 'number' ? timeMs + offsetOf(state) + expiry : undefined,
+      typeof expiry === 'number' ? timeMs + offsetOf(state) + downtimeFor(state, name) + expiry : undefined,
     )
     expiries.updateKey(shard, name, before?.expiry, record.expiry)
     values.put(shard, slot, record)

@@ -26,13 +26,14 @@ export class ShardExport {
   /** Stores the shard's pending history and returns the shard's metadata, for a move. The history must be loaded. */
   metadata(shard: number): MovedShard {
     const state = this.#shards.get(shard)
-    const { revision, expiryWatermark, forgottenMs, historyUntilMs } = state
+    const { revision, expiryWatermark, forgottenMs, historyUntilMs, downtimeMs } = state
     const blocks = this.#history.storePending(shard)
     return {
       revision,
       expiryWatermark,
       forgottenMs,
       historyUntilMs,
+      downtimeMs,
       timeMs: this.#shards.timeIn(state),
       blocks,
     }

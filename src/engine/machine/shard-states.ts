@@ -5,16 +5,21 @@
  * Invariants:
  * 1. A shard's revision never decreases.
  * 2. A shard's expiry watermark never decreases.
- * 3. No metadata is written for a shard that the group does not serve.
+ * 3. No metadata is written for a shard that the group does not hold.
  * 4. Log time is the highest timestamp of the applied entries, and never decreases. Each shard has its own time, which
  *    advances with log time (moves.ts).
- * 5. A shard's epoch never decreases, and its ownership skips no phase of a move.
+ * 5. The deadlines of keys are in the shard's time plus its downtime. All other times, including the deadlines of leases
+ *    and of queue claims, are in the shard's time, so downtime cuts none of them short.
+ * 6. A shard's epoch never decreases, and its ownership skips no phase of a move.
  */
 
+import { isClaimName } from '../../kv/claim-keys.js'
+import type { DowntimeEntry } from '../../kv/codec/downtime-entry.js'
 import { InvariantError } from '../../raft/invariant.js'
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import { ownershipKey, RecordType, shardPrefix, timeKey } from './records/records.js'
+import { ClocksRecord } from './records/clocks-record.js'
+import { clocksKey, ownershipKey, RecordType, shardPrefix, timeKey } from './records/records.js'
 import {
   canFollow,
   describeOwnership,
@@ -36,6 +41,7 @@ export interface ShardState {
   expiryWatermark: number
   forgottenMs: number
   historyUntilMs: number
+  downtimeMs: number
   /** The number of operations since this replica started serving the shard. */
   operations: number
   /** Whether the metadata changed since it was last saved. */
@@ -55,6 +61,8 @@ export class ShardStates {
   /** Negative until it has been read from the store. */
   #timeMs = -1
   #savedTimeMs = -1
+  /** Undefined until it has been read from the store. */
+  #clocks: ClocksRecord | null | undefined
 
   constructor(store: StateStore) {
     this.#store = store
@@ -78,6 +86,23 @@ export class ShardStates {
     return this.#timeMs + offsetOf(shard)
   }
 
+  /** The members' saved wall clocks, or null if none were ever saved. */
+  get clocks(): ClocksRecord | null {
+    if (this.#clocks === undefined) this.#clocks = (this.#store.get(clocksKey) as ClocksRecord | undefined) ?? null
+    return this.#clocks
+  }
+
+  /** Applies a downtime entry, whose shards the group must hold. */
+  countDowntime({ downtimeMs, shards, clocks }: DowntimeEntry): void {
+    for (const shard of shards) {
+      const state = this.get(shard)
+      state.downtimeMs += downtimeMs
+      state.dirty = true
+    }
+    this.#clocks = new ClocksRecord(clocks, downtimeMs > 0, (this.clocks?.downtimeMs ?? 0) + downtimeMs)
+    this.#store.set(clocksKey, this.#clocks)
+  }
+
   get(shard: number): ShardState {
     let state = this.#shards.get(shard)
     if (state === undefined) {
@@ -87,7 +112,7 @@ export class ShardStates {
     return state
   }
 
-  #add(shard: number, { revision, expiryWatermark, forgottenMs, historyUntilMs }: StoredState): ShardState {
+  #add(shard: number, { revision, expiryWatermark, forgottenMs, historyUntilMs, downtimeMs }: StoredState): ShardState {
     const ownership = this.ownershipOf(shard)
     const state: ShardState = {
       shard,
@@ -97,6 +122,7 @@ export class ShardStates {
       expiryWatermark,
       forgottenMs,
       historyUntilMs,
+      downtimeMs,
       operations: 0,
       dirty: false,
     }
@@ -170,6 +196,7 @@ export class ShardStates {
   invalidate(): void {
     this.#shards.clear()
     this.#ownerships = null
+    this.#clocks = undefined
     this.#timeMs = this.#savedTimeMs = -1
   }
 
@@ -181,7 +208,13 @@ export class ShardStates {
       state.dirty = false
       this.#store.set(
         shardPrefix(shard, RecordType.shard),
-        new ShardRecord(state.revision, state.expiryWatermark, state.forgottenMs, state.historyUntilMs),
+        new ShardRecord(
+          state.revision,
+          state.expiryWatermark,
+          state.forgottenMs,
+          state.historyUntilMs,
+          state.downtimeMs,
+        ),
       )
     }
     if (this.#savedTimeMs === this.#timeMs) return
@@ -209,6 +242,11 @@ export function raiseRevision(state: ShardState, revision: number): void {
 function assertRevision({ shard, revision }: ShardState, earlierRevision: number): void {
   if (revision < earlierRevision)
     throw new InvariantError(`The revision of shard ${shard} must not fall from ${earlierRevision} to ${revision}`)
+}
+
+/** Returns how far the time in which a key's TTL is expressed is ahead of its shard's time, in milliseconds. */
+export function downtimeFor({ downtimeMs }: { readonly downtimeMs: number }, name: string): number {
+  return downtimeMs === 0 || isClaimName(name) ? 0 : downtimeMs
 }
 
 /** Returns how far the shard's time is ahead of its group's log time, in milliseconds. */

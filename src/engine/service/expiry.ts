@@ -145,7 +145,8 @@ export class ExpiryService {
           current.isSearching = false
         })
     }
-    if (current.isExpiring) return checkIntervalMs
+    // The keys that expired during downtime are being deleted by downtime.ts.
+    if (current.isExpiring || replica.awaitsDowntime) return checkIntervalMs
     const { machine } = replica
     const { expiries: expiryIndex } = machine
     let earliestMs = Number.POSITIVE_INFINITY
@@ -261,13 +262,22 @@ export class ExpiryService {
     let nextMs = Number.POSITIVE_INFINITY
     for await (const { key } of expiryIndex.deadlines(shard)) {
       if (!this.#isStillLeader(replica, leadership)) return null
-      const { expiresAtMs: expiresMs, kind, id } = readDeadline(key)
-      if (!isExpired(expiresMs, 0, shardTimeMs(replica, shard))) {
-        nextMs = Math.min(nextMs, expiresMs)
+      const deadline = readDeadline(key)
+      const { expiresAtMs: expiresMs, kind, id } = deadline
+      const timeMs = shardTimeMs(replica, shard)
+      // No later entry is due before this time, whichever of the two clocks it uses.
+      const boundMs = expiresMs - replica.machine.downtimeMs(shard)
+      if (!isExpired(boundMs, 0, timeMs)) {
+        nextMs = Math.min(nextMs, boundMs)
         break
       }
+      const dueMs = expiryIndex.dueMs(shard, deadline)
+      if (!isExpired(dueMs, 0, timeMs)) {
+        nextMs = Math.min(nextMs, dueMs)
+        continue
+      }
       if (replica.isOnlyCopy && !this.#canExpire(replica, kind, shard, id)) continue
-      if (this.#isHeldBack(replica, kind, shard, id)) nextMs = Math.min(nextMs, expiresMs)
+      if (this.#isHeldBack(replica, kind, shard, id)) nextMs = Math.min(nextMs, dueMs)
       else if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: expiresMs, ttlMs: 0, id: fromLatin1(id) })
       else {
         const lease = expiryIndex.lease(shard, id)
@@ -360,7 +370,7 @@ export class ExpiryService {
   }
 }
 
-/** Returns the shard's own time, in which all its expiries are expressed. */
+/** Returns the shard's own time (machine/shard-states.ts). */
 function shardTimeMs(replica: ServedReplica, shard: number): number {
   return replica.logTimeMs() + replica.machine.offsetMs(shard)
 }

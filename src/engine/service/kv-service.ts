@@ -9,6 +9,7 @@
  * 3. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
  *    except that the meta group is always served. Each group also has its own limit.
  * 4. No result leaves a replica whose state is known to be corrupt, unless it is the last copy (corrupt-replica.ts).
+ * 5. A new leader parks all requests but stale reads until it has counted the downtime (downtime.ts).
  */
 
 import { Reader, Writer } from '../../base/codec.js'
@@ -23,7 +24,7 @@ import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/me
 import { admitRequest } from './admission.js'
 import { ArchiveService } from './archive-service.js'
 import { Contention } from './contention.js'
-import { isFit, replyCorrupt } from './corrupt-replica.js'
+import { isFit, isServing, replyCorrupt } from './corrupt-replica.js'
 import type { HistoryReaders } from './history-readers.js'
 import { PinService } from './pin-service.js'
 import { PinnedReadService } from './pinned-read-service.js'
@@ -122,6 +123,15 @@ export class KvService {
     if (this.#bytesInFlight + bytes > this.#maxBytesInFlight && this.#bytesInFlight > 0 && group !== metaGroup)
       return reply(ReplyStatus.overloaded, emptyBody)
     this.#bytesInFlight += bytes
+    const { leaderWaits } = replica
+    if (replica.awaitsDowntime && !isStale && leaderWaits !== undefined && isServing(replica)) {
+      const retry = () => {
+        leaderWaits.delete(retry)
+        this.#bytesInFlight -= bytes
+        this.serve(head, payload, reply)
+      }
+      return void leaderWaits.add(retry)
+    }
     const complete: ReplyTo = (status, body) => {
       this.#bytesInFlight -= bytes
       reply(status, body)

@@ -37,8 +37,10 @@ export interface ServedReplica {
   /** Whether the replica has stopped serving requests. */
   readonly stopped: boolean
   readonly isLeader: boolean
-  /** Whether the replica is the leader and has applied everything that was committed before its term. */
+  /** Whether the replica is the leader, has applied all that was committed before its term, and may serve. */
   readonly isCurrent: boolean
+  /** Whether the replica must count the downtime before its term before it serves as the leader (downtime.ts). */
+  readonly awaitsDowntime?: boolean
   /** The leader's node id, to which clients are redirected. It is empty if the leader is unknown or is this replica. */
   readonly leaderNode: string
   /** The replica's current Raft term. */
@@ -61,7 +63,7 @@ export interface ServedReplica {
   readonly assent: Assent | undefined
   /** Calls `reply` once, when there is a state that a stale read may see. */
   awaitAny(reply: ReadReply): void
-  /** Callbacks that end a wait early when the replica is no longer the leader. Each must remove itself. */
+  /** Callbacks that end a wait early when the replica stops leading or starts serving. Each must remove itself. */
   readonly leaderWaits?: Set<() => void>
   /** Set while the state is corrupt. */
   readonly corruption?: Corruption | null

@@ -46,6 +46,8 @@ export interface MovedShard {
   readonly expiryWatermark: number
   readonly forgottenMs: number
   readonly historyUntilMs: number
+  /** The downtime that has been counted against the TTLs of its keys. It is 0 below protocol version 5. */
+  readonly downtimeMs: number
   /** The shard's current time. */
   readonly timeMs: number
   readonly blocks: readonly MovedBlock[]
@@ -97,11 +99,12 @@ export function encodeMoveEntry(shard: number, epoch: number, step: MoveStep): U
       writeRecords(writer.varint(step.part), step.records)
       return writer.finish()
     case MoveAction.install: {
-      const { revision, expiryWatermark, forgottenMs, historyUntilMs, timeMs, blocks } = step.state
+      const { revision, expiryWatermark, forgottenMs, historyUntilMs, downtimeMs, timeMs, blocks } = step.state
       writeRecords(writer.varint(step.part), step.records)
       writer.varint(revision).varint(expiryWatermark).varint(forgottenMs).varint(historyUntilMs).varint(timeMs)
       writer.varint(blocks.length)
       for (const { first, last, bytes } of blocks) writer.varint(first).varint(last).varint(bytes)
+      if (downtimeMs > 0) writer.varint(downtimeMs)
       return writer.finish()
     }
     case MoveAction.purge:
@@ -186,7 +189,8 @@ function readState(reader: Reader): MovedShard {
   const blocks: MovedBlock[] = []
   for (let left = reader.count(3); left > 0; left--)
     blocks.push({ first: reader.varint(), last: reader.varint(), bytes: reader.varint() })
-  return { revision, expiryWatermark, forgottenMs, historyUntilMs, timeMs, blocks }
+  const downtimeMs = reader.remaining > 0 ? reader.varint() : 0
+  return { revision, expiryWatermark, forgottenMs, historyUntilMs, downtimeMs, timeMs, blocks }
 }
 
 /** Returns the approximate number of bytes that a record adds to an entry. */

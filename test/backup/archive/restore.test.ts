@@ -179,7 +179,7 @@ describe('a restore from an archive', () => {
     await using store = await site.open()
     const from = join(site.directory, 'file')
     await store.backup(createWriteStream(from))
-    expect(readFileSync(from, 'latin1')).to.match(/^quorate backup 1\n/)
+    expect(readFileSync(from, 'latin1')).to.match(/^quorate backup 2\n/)
     for (const source of [
       { from, at: 0 },
       { from, cluster: 'a' },

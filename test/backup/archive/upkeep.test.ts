@@ -194,10 +194,10 @@ describe('the archive of a local store', () => {
       await watch.ready
       await store.kv.put(key, '', { ttlMs: 600_000 })
     }
-    await writeWithoutArchive('a')
     expect(await versionOf()).to.equal('4c03')
+    await writeWithoutArchive('a')
+    expect(await versionOf()).to.equal('4c05')
     await site.write('a')
-    expect(await versionOf()).to.equal('4c04')
     await writeWithoutArchive('b')
     const { content, status } = await site.write('c')
     expect(status.lastGap).to.equal(null)

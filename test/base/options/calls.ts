@@ -218,7 +218,7 @@ export const calls: readonly Call[] = [
   method(
     'store.restore',
     (f) => f.store,
-    table.backup,
+    table.restore,
     (f) => [noBackup(f), {}],
   ),
   method('node.ready', (f) => f.node, table.wait, [{}]),
@@ -238,7 +238,7 @@ export const calls: readonly Call[] = [
   method('cluster.membersOf', cluster, undefined, [1]),
   method('cluster.check', cluster, table.check, [{ timeoutMs: 0 }]),
   method('cluster.backup', cluster, table.backup, () => [discard(), {}]),
-  method('cluster.restore', cluster, table.backup, (f) => [noBackup(f), {}]),
+  method('cluster.restore', cluster, table.restore, (f) => [noBackup(f), {}]),
   plain('statusHandler', statusHandler, table.statusHandler, (f) => [f.node, {}]),
 
   plain('tcp', tcp, table.tcp, [{}]),

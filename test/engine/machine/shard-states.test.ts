@@ -14,7 +14,15 @@ import { encodeCommands, shardOfKey } from '../support/machine-fixture.js'
 
 const key = Buffer.from('k')
 const shard = shardOfKey(key)
-const state = { revision: 2, expiryWatermark: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
+const state = {
+  revision: 2,
+  expiryWatermark: 0,
+  forgottenMs: 0,
+  historyUntilMs: 0,
+  downtimeMs: 0,
+  timeMs: 0,
+  blocks: [],
+}
 const arrive: MoveStep = { action: MoveAction.arrive, group: 2 }
 const install: MoveStep = { action: MoveAction.install, part: 0, records: [], state }
 

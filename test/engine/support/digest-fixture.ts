@@ -18,6 +18,7 @@ import { RecordBatch, verified } from '../../../src/engine/storage/state/stored-
 import { BarrierAction, encodeBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
 import { CommandType, encodeLeaseAction, stampEntry } from '../../../src/kv/codec/command.js'
 import { encodeStep, type PrepareStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
+import { encodeDowntimeEntry } from '../../../src/kv/codec/downtime-entry.js'
 import { LeaseAction } from '../../../src/kv/codec/expiry.js'
 import { type ExpiryItem, ExpiryKind, encodeExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { encodeInteger } from '../../../src/kv/codec/integer.js'
@@ -188,6 +189,9 @@ export class RandomLog {
     const abandon = [0, 1].map((each) => encodeBarrierEntry(BarrierAction.abandon, Buffer.alloc(8, each)))
     const entries = [
       ...abandon,
+      ...[1, 2].map((clockMs) =>
+        encodeDowntimeEntry({ stampMs: 0, downtimeMs: 1, shards: [0], clocks: new Map([['a', clockMs]]) }),
+      ),
       this.#batch(grant),
       offer(),
       offer(),
@@ -302,7 +306,14 @@ export class RandomLog {
       if (random.chance(0.15)) return encodeMoveEntry(shard, epoch, { action: MoveAction.refuse, group: 2 })
       if (random.chance(0.6))
         return encodeMoveEntry(shard, epoch, { action: MoveAction.fill, part: parts, records: records.slice(0, 5) })
-      const state = { revision: 1000 * epoch, expiryWatermark: 0, forgottenMs: 0, historyUntilMs: 0, blocks: [] }
+      const state = {
+        revision: 1000 * epoch,
+        expiryWatermark: 0,
+        forgottenMs: 0,
+        historyUntilMs: 0,
+        downtimeMs: 0,
+        blocks: [],
+      }
       const step = { action: MoveAction.install, part: parts, records, state: { ...state, timeMs: this.#timeMs - 77 } }
       return encodeMoveEntry(shard, epoch, step)
     }

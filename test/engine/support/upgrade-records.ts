@@ -9,7 +9,7 @@ import { ownershipKey } from '../../../src/engine/machine/records/records.js'
 import { OwnershipRecord } from '../../../src/engine/machine/records/shard-ownership.js'
 import { readValueFields } from '../../../src/engine/machine/records/value-record.js'
 import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
-import { localVersion, nodeVersion } from '../../../src/engine/storage/directory/format-version.js'
+import { indexedLocalVersion, nodeVersion } from '../../../src/engine/storage/directory/format-version.js'
 import { directoryKinds } from '../../../src/engine/storage/directory/upgrade.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { SizeRecord, shardOfRecord, sizeType } from '../../../src/engine/storage/state/state-layout.js'
@@ -22,7 +22,7 @@ type Records = Map<string, Uint8Array>
 export interface DirectoryRecords {
   /** The identity of each database, in hexadecimal. */
   readonly identities: string[]
-  /** Whether the state has the current version. That is the commit point of the migration. */
+  /** Whether the state has the current layout. That is the commit point of the migration. */
   readonly isMigrated: boolean
   /** The records of the log database, except its identity and the write-ahead log's position. */
   readonly log: Records
@@ -53,7 +53,8 @@ export async function recordsOf(location: string, kind: Kind): Promise<Directory
       await database.close()
     }
   }
-  const isMigrated = identities.at(-1)!.startsWith(kind === 'local' ? `4c0${localVersion}` : `0${nodeVersion}`)
+  const identity = Buffer.from(identities.at(-1)!, 'hex')
+  const isMigrated = kind === 'local' ? identity[1]! >= indexedLocalVersion : identity[0] === nodeVersion
   return { identities, isMigrated, log, stored, state: currentAreas(isMigrated ? toOldState(stored) : stored) }
 }
 

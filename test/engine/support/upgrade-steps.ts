@@ -40,9 +40,9 @@ Level.prototype.batch = function () {
 
 /** Opens and closes a data directory, which upgrades it. A node's replicas are not started. */
 export async function openAndClose(location: string, kind: Kind, onUpgrade: OnUpgrade = () => {}): Promise<void> {
-  // `openLocal` would leave the context that carries the hooks.
+  // `openLocal` would leave the context that carries the hooks. Counting downtime would add records after the upgrade.
   const opened = await (kind === 'local'
-    ? openLocalStore({ location, onUpgrade })
+    ? openLocalStore({ location, onUpgrade }, { countsDowntime: false })
     : DataDirectory.open(location, undefined, 1024 * 1024, onUpgrade))
   await opened.close()
 }

@@ -75,6 +75,8 @@ describe('an indexed view in a cluster', () => {
           const down = cluster.leaderOf(group)!
           await cluster.stop(down)
           await cluster.runtime.sleep(100_000)
+          // The outage would otherwise count as downtime, and expire the values.
+          cluster.clockOffsetMs = -100_000
           await cluster.start(down)
           for (const key of exposed) {
             expect(await users.indexes.email.get(`${key}@`)).to.include({ key })

@@ -128,6 +128,7 @@ const openSamples = (f: Fixture) => ({
   openDatabase: [openLevel],
   bootstrap: [true],
   diskReserve: [true, false, {}],
+  longDowntime: ['count', 'ignore'],
   seeds: [['a']],
   clusterId: [f.node.status().clusterId],
   jobs: [ownJobs],
@@ -359,10 +360,11 @@ export const nodeTrials: Trials = {
         await cluster.removeGroup(2, options)
       }),
   },
-  'backup and restore': {
+  backup: { run: (options, f) => backUp(f, options) },
+  restore: {
     async run(options, f) {
       await using store = await openLocal({ location: newPath(f) })
-      await store.restore(await backUp(f, options), options)
+      await store.restore(await backUp(f), options)
     },
   },
   'cluster.check': {

@@ -75,7 +75,10 @@ export class PinPoint {
   readonly timeMs: number
   readonly purpose: PinPurpose
   /** The revision and the own time of each shard. */
-  readonly shards = new Map<number, { readonly revision: number; readonly timeMs: number }>()
+  readonly shards = new Map<
+    number,
+    { readonly revision: number; readonly timeMs: number; readonly downtimeMs: number }
+  >()
   /** The writes of the transactions that were committed, but not resolved. */
   readonly committed = new OldVersions()
   commits: string[] = []
@@ -93,7 +96,7 @@ export class PinPoint {
   get report(): PinReport {
     const revisions = [...this.shards].map(([shard, { revision }]) => [shard, revision] as const)
     const parts = this.parts.map(({ id, home }) => ({ id, home }))
-    const timesMs = [...this.shards.values()].map(({ timeMs }) => timeMs)
+    const timesMs = [...this.shards.values()].map(({ timeMs, downtimeMs }) => timeMs + downtimeMs)
     return { index: this.index, revisions, timesMs, commits: this.commits, parts, resolved: this.#resolved }
   }
 

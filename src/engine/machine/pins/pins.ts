@@ -104,7 +104,7 @@ export class Pins {
     const pins = step.pins.map(({ id, ranges }) => new Pin(id, point, ranges))
     for (const shard of new Set(step.shards)) {
       const state = shards.get(shard)
-      point.shards.set(shard, { revision: state.revision, timeMs: shards.timeIn(state) })
+      point.shards.set(shard, { revision: state.revision, timeMs: shards.timeIn(state), downtimeMs: state.downtimeMs })
       const record = transactionsOf(shard)
       for (const id of record?.commits.keys() ?? []) point.commits.push(shortIdOf(id))
       for (const { id, home, writes } of record?.parts.values() ?? [])

@@ -10,6 +10,7 @@ import { CorruptionError } from '../../../base/errors.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 import { indexEntry, indexType, SizeRecord, sizeType, valuePrefix } from '../../storage/state/state-layout.js'
 import { BarrierRecord } from './barrier-record.js'
+import { ClocksRecord } from './clocks-record.js'
 import { HistoryBlock } from './history-block.js'
 import { DeadlineRecord, LeaseRecord } from './lease-record.js'
 import { RestoreRecord } from './restore-record.js'
@@ -21,8 +22,8 @@ import { TransactionsRecord } from './transactions-record.js'
 import { ValueRecord } from './value-record.js'
 
 /**
- * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `ownership`,
- * `restore` and `time` are stored in shard ffff, next to the applied index.
+ * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `clocks`,
+ * `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index.
  */
 export const RecordType = {
   shard: 0,
@@ -34,6 +35,7 @@ export const RecordType = {
   transactions: 6,
   size: sizeType,
   barrier: 0x63,
+  clocks: 0x64,
   ownership: 0x70,
   restore: 0x72,
   time: 0x74,
@@ -43,6 +45,8 @@ export const RecordType = {
 export const timeKey = '\xff\xff\x74'
 /** The key of the group's most recent barrier. */
 export const barrierKey = '\xff\xff\x63'
+/** The key of the members' saved wall clocks. */
+export const clocksKey = '\xff\xff\x64'
 /** The key of the record that names the backup from which the group was restored. */
 export const restoreKey = '\xff\xff\x72'
 
@@ -84,6 +88,8 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       return TransactionsRecord.decode(ownReader(bytes))
     case RecordType.barrier:
       return BarrierRecord.decode(reader)
+    case RecordType.clocks:
+      return ClocksRecord.decode(reader)
     case RecordType.ownership:
       return OwnershipRecord.decode(reader)
     case RecordType.restore:

@@ -11,12 +11,15 @@ export class ShardRecord implements StateRecord {
   readonly forgottenMs: number
   /** The log time until which the shard's history is retained, or 0 if it has no history. */
   readonly historyUntilMs: number
+  /** The total downtime that has been counted against the TTLs of the shard's keys. */
+  readonly downtimeMs: number
 
-  constructor(revision: number, expiryWatermark: number, forgottenMs: number, historyUntilMs: number) {
+  constructor(revision: number, expiryWatermark: number, forgottenMs: number, historyUntilMs: number, downtimeMs = 0) {
     this.revision = revision
     this.expiryWatermark = expiryWatermark
     this.forgottenMs = forgottenMs
     this.historyUntilMs = historyUntilMs
+    this.downtimeMs = downtimeMs
   }
 
   get sizeBytes(): number {
@@ -24,12 +27,15 @@ export class ShardRecord implements StateRecord {
   }
 
   static decode(reader: Reader): ShardRecord {
-    const record = new ShardRecord(reader.varint(), reader.varint(), reader.varint(), reader.varint())
+    const fields = [reader.varint(), reader.varint(), reader.varint(), reader.varint()] as const
+    const record = new ShardRecord(...fields, reader.remaining > 0 ? reader.varint() : 0)
     reader.end()
     return record
   }
 
   encode(writer: Writer): void {
     writer.varint(this.revision).varint(this.expiryWatermark).varint(this.forgottenMs).varint(this.historyUntilMs)
+    // It is 0 below protocol version 5, whose members must be able to read the record.
+    if (this.downtimeMs > 0) writer.varint(this.downtimeMs)
   }
 }

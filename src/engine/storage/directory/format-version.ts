@@ -24,10 +24,10 @@ export const nodeVersions: readonly number[] = [2, 3, 4]
 export const nodeVersion = 4
 /** The first byte of a local store's identity, followed by the version. No node identity starts with this byte. */
 export const localKind = 0x4c
-export const localVersions: readonly number[] = [1, 2, 3, 4]
-export const localVersion = 3
-/** A local store gets this version when it is first archived, because its history then records expiries. */
-export const archivedLocalVersion = 4
+export const localVersions: readonly number[] = [1, 2, 3, 4, 5]
+/** The first local version with the current layout. The later ones only add records, and need no conversion. */
+export const indexedLocalVersion = 3
+export const localVersion = 5
 
 const unknownFormats = new WeakSet<object>()
 
@@ -48,7 +48,7 @@ export function upgradeIdentity(identity: Uint8Array): Uint8Array | undefined {
   return raiseVersion(identity, 1)
 }
 
-/** Returns an identity with the current version, or undefined if it is already current or its version is unknown. */
+/** Returns an identity with the first version of the current layout, or undefined if it needs no conversion. */
 export function currentIdentity(identity: Uint8Array): Uint8Array | undefined {
   return raiseVersion(identity, 2)
 }

@@ -157,7 +157,7 @@ for (const commit of releases) {
             checkShardSizes(migrated)
             // Earlier releases refuse these versions.
             expect(migrated.identities).to.deep.equal(
-              old.identities.map((text) => (kind === 'local' ? `4c03${text.slice(4)}` : `04${text.slice(2)}`)),
+              old.identities.map((text) => (kind === 'local' ? `4c05${text.slice(4)}` : `04${text.slice(2)}`)),
             )
             // The copy of a log is not reported if its identity is still in the write-ahead log.
             const copies =
@@ -370,7 +370,7 @@ describe('the copy of a data directory of release 0.1.0-preview', () => {
         marks.push(await isMarkedUpToDate(location, ['local']))
       }
       expect(marks).to.deep.equal([false, true, true])
-      expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c03/)
+      expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c05/)
     }))
 
   for (const commit of releases) {
@@ -385,7 +385,7 @@ describe('the copy of a data directory of release 0.1.0-preview', () => {
         })
         await checkContent(store, content).finally(() => store.close())
         expect(passesOf(reports)).to.deep.equal(['local'])
-        expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c03/)
+        expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c05/)
         await checkAgain('local-killed', directory, content)
       }))
   }
