@@ -12,6 +12,7 @@ import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
 import { Replica } from '../../../src/engine/replica.js'
+import { KvService } from '../../../src/engine/service/kv-service.js'
 import {
   type DatabaseBatch,
   type DatabaseIterator,
@@ -24,6 +25,7 @@ import { AreaWriter } from '../../../src/engine/storage/state/area-writer.js'
 import { setCurrentArea } from '../../../src/engine/storage/state/state-area.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
+import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
 import { RaftCore } from '../../../src/raft/core.js'
 import type { MessageNow } from '../../../src/raft/types.js'
 import { PartsCopy } from '../disk/database-parts.js'
@@ -50,6 +52,22 @@ import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
 import { zoneMutations } from './zone-mutations.js'
+
+/** A new leader parks reads until it has applied its log and counted the downtime, which hides bugs of the read index. */
+function admitReadsEarly(seams: Seams): void {
+  let isRead = false
+  seams.replaceGetter(Replica, 'awaitsDowntime', (_replica, awaitsDowntime) => awaitsDowntime && !isRead)
+  seams.replace(KvService, 'serve', (serve) => {
+    return function (head, ...rest) {
+      isRead = head.kind === RequestKind.read
+      try {
+        serve.call(this, head, ...rest)
+      } finally {
+        isRead = false
+      }
+    }
+  })
+}
 
 /** Overrides methods of every batch that is created for the log or state database. */
 function changedBatches(
@@ -280,6 +298,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plan: 'reads',
     description: 'A leader returns a value that it read before its state reached the read index (D4.33)',
     inject: (seams) => {
+      admitReadsEarly(seams)
       seams.replace(Replica, 'awaitReadable', (awaitReadable) => {
         return function (reply, ...rest) {
           awaitReadable.call(this, (refusal) => reply(refusal, 0), ...rest)
@@ -293,6 +312,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plan: 'reads',
     description: 'A read is served when its index is confirmed, before the state has reached it (D4.33)',
     inject: (seams) => {
+      admitReadsEarly(seams)
       seams.replace(Replica, 'settle', (settle) => {
         return function (output) {
           settle.call(this, { ...output, reads: output.reads.map(({ id }) => ({ id, index: 0 })) })
