@@ -12,14 +12,13 @@
  */
 
 import { CorruptionError } from '../base/errors.js'
-import { type MemberId, nodeOf } from '../base/node-id.js'
+import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import { type CommandResult, metaGroup } from '../kv/codec/command.js'
 import { ContradictionError, InvariantError } from '../raft/invariant.js'
-import { votersOf } from '../raft/quorum.js'
+import { membersOf, quorumValue, votersOf } from '../raft/quorum.js'
 import {
   type Assent,
-  type Configuration,
   type Consensus,
   type Entry,
   EntryKind,
@@ -158,8 +157,17 @@ export class Replica implements TimedReplica {
     return this.core.role === 'leader'
   }
 
-  get configuration(): Configuration {
-    return this.core.configuration
+  get memberNodes(): NodeId[] {
+    return [...new Set(membersOf(this.core.configuration).map(nodeOf))]
+  }
+
+  get isSoleVoter(): boolean {
+    const voters = votersOf(this.core.configuration)
+    return voters.length === 1 && voters[0] === this.member
+  }
+
+  quorumValue(numberOf: (node: NodeId) => number): number {
+    return quorumValue(this.core.configuration, (voter) => numberOf(nodeOf(voter)))
   }
 
   get isCurrent(): boolean {

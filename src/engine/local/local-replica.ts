@@ -54,7 +54,8 @@ export class LocalReplica implements TimedReplica {
   readonly machine: KvMachine
   readonly isLeader = true
   readonly isCurrent = true
-  readonly configuration = { voters: [localMember], learners: [], votersOutgoing: [] }
+  readonly memberNodes = [localMember]
+  readonly isSoleVoter = true
   /** No request waits for this, because the store opens only afterwards. */
   awaitsDowntime = true
   readonly leaderNode = ''
@@ -90,6 +91,10 @@ export class LocalReplica implements TimedReplica {
 
   get isCaughtUp(): boolean {
     return !this.#stopped
+  }
+
+  quorumValue(numberOf: (node: string) => number): number {
+    return numberOf(localMember)
   }
 
   resume(): void {

@@ -14,13 +14,11 @@
  */
 import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, RefusedError } from '../../base/errors.js'
-import { type NodeId, nodeOf } from '../../base/node-id.js'
+import type { NodeId } from '../../base/node-id.js'
 import { formatDateMs, type Runtime } from '../../base/runtime.js'
 import { createDeferred } from '../../base/waiting.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { downtimeProtocolVersion, encodeDowntimeEntry, type SavedClocks } from '../../kv/codec/downtime-entry.js'
-import { hasQuorum, membersOf, quorumValue, votersOf } from '../../raft/quorum.js'
-import type { Configuration } from '../../raft/types.js'
 import { OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
 import {
   clocksToSave,
@@ -48,7 +46,12 @@ const noClocks: SavedClocks = new Map()
 
 /** What the service needs from a replica, beyond what the other services need. */
 export interface TimedReplica extends ServedReplica {
-  readonly configuration: Configuration
+  /** The nodes of the group's voters and learners. */
+  readonly memberNodes: readonly NodeId[]
+  /** Whether this replica is its group's only voter. */
+  readonly isSoleVoter: boolean
+  /** Returns the highest value that a quorum of the voters has reached. */
+  quorumValue(numberOf: (node: NodeId) => number): number
   /** Whether the replica is the leader, and has applied everything that was committed before its term. */
   readonly isCaughtUp: boolean
   /** Ends `awaitsDowntime` for the current term. */
@@ -158,7 +161,7 @@ export class DowntimeService {
     const isDue =
       replica.awaitsDowntime ||
       runtime.nowMs() >= leadership.refreshAtMs ||
-      leadership.members !== nodesOf(replica).join() ||
+      leadership.members !== replica.memberNodes.join() ||
       hasDrifted(savedClocks(replica), this.#ownReading(replica))
     if (!isDue) return
     const current = leadership
@@ -184,20 +187,20 @@ export class DowntimeService {
   /** Counts the downtime before this term, and lets the replica serve. Resolves to false if that must be repeated. */
   async #count(replica: TimedReplica, isLeading: () => boolean): Promise<boolean> {
     const saved = savedClocks(replica)
-    const { configuration, machine } = replica
+    const { machine } = replica
     const downtimeOf = (readings: Readings, silentMs: number) =>
-      quorumValue(configuration, (voter) => {
-        const reading = readings.get(nodeOf(voter))
-        return reading === undefined ? silentMs : confirmedMs(saved, nodeOf(voter), reading)
+      replica.quorumValue((node) => {
+        const reading = readings.get(node)
+        return reading === undefined ? silentMs : confirmedMs(saved, node, reading)
       })
-    const isQuorum = (readings: Readings) => hasQuorum(configuration, (voter) => readings.has(nodeOf(voter)))
+    const isQuorum = (readings: Readings) => replica.quorumValue((node) => Number(readings.has(node))) === 1
     // A failover must not wait for the dead leader, unless its clock could change the result.
     const isDecided = (readings: Readings) =>
       isQuorum(readings) && downtimeOf(readings, Number.MAX_SAFE_INTEGER) - downtimeOf(readings, 0) <= toleranceMs
     const readings = await this.#read(replica, isLeading, isDecided)
     if (!isLeading() || !isQuorum(readings)) return false
     let downtimeMs = downtimeOf(readings, 0)
-    if (downtimeMs > maxUnconfirmedMs && votersOf(configuration).length === 1) {
+    if (downtimeMs > maxUnconfirmedMs && replica.isSoleVoter) {
       const { longDowntime } = this.#options
       if (longDowntime === 'ignore') downtimeMs = 0
       else if (longDowntime === undefined && !((await this.#isHarmless()) && isLeading())) return false
@@ -213,7 +216,7 @@ export class DowntimeService {
   /** Saves the clocks again if one has drifted. This also records that no overdue keys remain. */
   async #refresh(replica: TimedReplica, leadership: Leadership, isLeading: () => boolean): Promise<boolean> {
     const { runtime } = this.#options
-    const members = nodesOf(replica)
+    const members = replica.memberNodes
     leadership.members = members.join()
     leadership.refreshAtMs = runtime.nowMs() + refreshIntervalMs
     const readings = await this.#read(replica, isLeading, () => false)
@@ -234,7 +237,7 @@ export class DowntimeService {
     const { nodeId, peers } = this.#options
     const readings = this.#ownReading(replica)
     const sentMs = replica.logTimeMs()
-    const others = nodesOf(replica).filter((node) => node !== nodeId)
+    const others = replica.memberNodes.filter((node) => node !== nodeId)
     const { promise, resolve } = createDeferred<Readings>()
     const requests = others.map(async (node) => {
       const wallClockMs = await peers?.read(node)
@@ -258,7 +261,7 @@ export class DowntimeService {
       stampMs: replica.logTimeMs(),
       downtimeMs,
       shards: downtimeMs === 0 ? [] : [...this.#servedShards(replica), ...frozen.map(([shard]) => shard)],
-      clocks: clocksToSave(savedClocks(replica), readings, nodesOf(replica)),
+      clocks: clocksToSave(savedClocks(replica), readings, replica.memberNodes),
     })
     return new Promise((resolve) => replica.propose(entry, (_results, refusal) => resolve(refusal === null)))
   }
@@ -284,11 +287,7 @@ export class DowntimeService {
   }
 
   #waitingSoleVoters(): TimedReplica[] {
-    const { source, nodeId } = this.#options
-    return source.replicas.filter((replica) => {
-      const voters = votersOf(replica.configuration)
-      return replica.awaitsDowntime && isServing(replica) && voters.length === 1 && nodeOf(voters[0]!) === nodeId
-    })
+    return this.#options.source.replicas.filter((each) => each.awaitsDowntime && isServing(each) && each.isSoleVoter)
   }
 
   #servedShards({ group, machine }: TimedReplica): readonly number[] {
@@ -302,8 +301,6 @@ export class DowntimeService {
 }
 
 const savedClocks = ({ machine }: TimedReplica): SavedClocks => machine.clocks?.clocks ?? noClocks
-
-const nodesOf = ({ configuration }: TimedReplica): NodeId[] => [...new Set(membersOf(configuration).map(nodeOf))]
 
 function refusal(location: string, closedAtMs: number, nowMs: number): RefusedError {
   return new RefusedError(
