@@ -95,9 +95,10 @@ export class DirectChannel implements RequestChannel {
     for (const listener of this.#listeners) if (listener(requestId, status, body, from)) return
   }
 
-  send(target: NodeId, head: RequestHead, payload: Uint8Array): void {
-    const { local } = this.#options
-    const { requestId, kind, consistency, group } = head
+  send(target: NodeId, { requestId, kind, consistency, group }: RequestHead, payload: Uint8Array): void {
+    const { local, router } = this.#options
+    const asksExpiry = kind === RequestKind.read && router.protocolVersion >= expiryReadVersion
+    const head = { requestId, kind, consistency, group, asksExpiry }
     if (target === local?.nodeId) {
       // The service retains the bytes after this call, so it needs a copy.
       local.service.handle(head, Buffer.from(payload), (status, body) => this.#deliver(requestId, status, body, ''))
@@ -105,8 +106,7 @@ export class DirectChannel implements RequestChannel {
     }
     const assent = readKinds.has(kind) && consistency !== Consistency.stale ? local?.service.assent(group) : undefined
     const relay = this.links.relayFor(target, kind !== RequestKind.time)
-    const asksExpiry = kind === RequestKind.read && this.#options.router.protocolVersion >= expiryReadVersion
-    this.#transmit(target, relay, { requestId: head.requestId, kind, consistency, group, assent, asksExpiry }, payload)
+    this.#transmit(target, relay, assent === undefined ? head : { ...head, assent }, payload)
   }
 
   #transmit(target: NodeId, relay: NodeId | null, head: RequestHead, payload: Uint8Array): void {

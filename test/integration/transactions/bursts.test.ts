@@ -68,6 +68,23 @@ describe('a burst on one key', () => {
         expect(foreignRuns).to.equal(0)
       }, 'a'))
 
+  it('refuses the updates that follow a TTL in their shared commit, which the store does not have yet', () =>
+    withClient(async ({ kv }) => {
+      await kv.put('hot', '0')
+      const update = (at: number) =>
+        kv.update('hot', next, at === 20 ? { ttlMs: 60_000 } : {}).catch(({ code }) => code)
+      const outcomes = await many(40, update)
+      expect(outcomes.slice(21)).to.deep.equal(Array(19).fill('EXPIRY_REQUIRED'))
+    }, 'a'))
+
+  it('needs no request to learn that an updated key is permanent', () =>
+    withClient(async ({ kv }) => {
+      await kv.put('hot', '0')
+      operations = 0
+      await kv.update('hot', next)
+      expect(operations).to.equal(2)
+    }, 'a'))
+
   it('shares commits although the calls wait long for admission and for their reads', () =>
     withClient(async ({ kv, cluster, timed }) => {
       cluster.network.cut('a', 'client')
