@@ -53,6 +53,7 @@ import type { MapEditor } from './map-keeper.js'
 import { clusterShapes } from './option-shapes.js'
 import { checkStop, type StopCheck, waitForSafeStop } from './stop-check.js'
 
+/** @internal */
 export interface AdministrationOptions extends ClusterContext {
   readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>

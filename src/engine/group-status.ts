@@ -43,7 +43,7 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly isCorrupt?: true
 }
 
-/** Builds a replica's status. `receiving` is the Raft snapshot that the replica is fetching. */
+/** @internal Builds a replica's status. `receiving` is the Raft snapshot that the replica is fetching. */
 export function statusOf(replica: Replica, receiving: TransferStatus | null): GroupStatus {
   const { core, group, appliedIndex, member, stopped } = replica
   const { id: _id, leader, ...status } = core.status()

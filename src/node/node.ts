@@ -57,7 +57,7 @@ export interface NodeEvents {
   refused: [Refusal]
 }
 
-/** The assembled components that a `Node` delegates to. */
+/** @internal The assembled components that a `Node` delegates to. */
 export interface NodeParts extends ClusterContext {
   readonly client: KvClient
   readonly locks: Locks

@@ -116,7 +116,7 @@ async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean)
   while (!isDone()) await work.changes.wait(runtime, pollMs)
 }
 
-/** Closes the locks of a store. A function that stops at its signal can still release its lock. */
+/** @internal Closes the locks of a store. A function that stops at its signal can still release its lock. */
 export async function closeLocks(locks: Locks, client: KvClient): Promise<void> {
   const [runtime, work] = [runtimeOf(client), workOf(client)]
   if (work.functions.size > 0) {

@@ -222,7 +222,13 @@ describe('the settings of quorate serve', () => {
   })
 
   it('give effect to every flag and its variable, and prefer the flag', () => {
-    const values: Record<string, string> = { id: 'a', bootstrap: 'b', jobs: `job=${main}`, 'task-heap': '1.5G' }
+    const values: Record<string, string> = {
+      id: 'a',
+      bootstrap: 'b',
+      jobs: `job=${main}`,
+      'task-heap': '1.5G',
+      'long-downtime': 'count',
+    }
     for (const name of serveFlags) values[name] = 'true'
     for (const name of Object.keys(serveOptions)) {
       const [leading] = /^(?:archive|restore)(?=-)/.exec(name) ?? []
