@@ -17,7 +17,7 @@ import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { toLatin1 } from '../base/bytes.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
-import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { formatDateMs, type Runtime, systemRuntime } from '../base/runtime.js'
 import { linkSignals, signalOf } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import { isClaimName } from '../kv/claim-keys.js'
@@ -89,7 +89,11 @@ interface VerifiedBackup {
   readonly head: BackupHead
   readonly end: BackupEnd
   readonly summary: BackupSummary
+  readonly hasTtls: boolean
 }
+
+/** How far a backup may seem to lie in the future, because the clocks of two machines always differ a little. */
+const maxClockSkewMs = 10 * 60_000
 
 /** The approximate size of one restore entry in a group's log. */
 const stepBytes = 256 * 1024
@@ -126,9 +130,10 @@ export async function restoreBackup(
   let reader: BackupReader | undefined
   try {
     reader = new BackupReader(input, signal, target.backupId)
-    const { head, end, summary } = await verify(reader, true)
+    const { head, end, summary, hasTtls } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
     const takenAtMs = (options.keepExpired ?? reader.keepExpired) ? undefined : head.takenAtMs
+    if (hasTtls && takenAtMs !== undefined) checkNotInFuture(takenAtMs, runtime.wallClockMs())
     let entries = 0
     let expired = 0
     for await (const block of reread(reader, head)) {
@@ -152,6 +157,15 @@ export async function restoreBackup(
   }
 }
 
+/** One of two clocks is wrong if a backup lies in the future. Its age is then unknown, and so are its expired keys. */
+function checkNotInFuture(takenAtMs: number, nowMs: number): void {
+  if (takenAtMs <= nowMs + maxClockSkewMs) return
+  throw new RefusedError(
+    'WRONG_CLOCK',
+    `The backup is dated ${formatDateMs(takenAtMs)}, but the clock shows ${formatDateMs(nowMs)}, so it is unknown which of its keys have expired: correct the clock, or set \`keepExpired\` to restore every key with the TTL that it had`,
+  )
+}
+
 /** Returns an entry with its TTL reduced by the backup's age, or null if it has expired. A negative age is none. */
 function afterAge(entry: SavedEntry, ageMs: number): SavedEntry | null {
   if (typeof entry.expiry !== 'number' || ageMs <= 0) return entry
@@ -165,9 +179,11 @@ function afterAge(entry: SavedEntry, ageMs: number): SavedEntry | null {
 async function verify(reader: BackupReader, isRepeated: boolean): Promise<VerifiedBackup> {
   let head: BackupHead | undefined
   let end: BackupEnd | undefined
+  let hasTtls = false
   for await (const block of reader.firstPass(isRepeated)) {
     if (block.kind === 'head') head = { ...block.head, id: Uint8Array.from(block.head.id) }
     else if (block.kind === 'end') end = block.end
+    else hasTtls ||= block.entries.some(({ expiry }) => typeof expiry === 'number')
   }
   const { bytes, pointAtMs } = reader
   const summary = {
@@ -177,7 +193,7 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     ...(pointAtMs !== undefined && { pointAtMs }),
     ...(head!.takenAtMs !== undefined && { takenAtMs: head!.takenAtMs }),
   }
-  return { head: head!, end: end!, summary }
+  return { head: head!, end: end!, summary, hasTtls }
 }
 
 /** Reads a verified backup again. A defect is no longer `BAD_BACKUP`, which promises that the store is unchanged. */

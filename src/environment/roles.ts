@@ -16,7 +16,7 @@ const variablesOf = (names: RegExp) => settings.filter((name) => names.test(name
 const roleVariables = [...settings.map(variableOf), ...credentialVariables]
 const identifying = variablesOf(/^(?:id|bootstrap|listen|advertise)$/)
 /** A client has no use for the settings of directories and tasks, but they may be part of an image that all roles use. */
-const ofEveryRole = variablesOf(/^(?:http|max-|job|workers|task-|cache-|disk-|directory-|open-)/)
+const ofEveryRole = variablesOf(/^(?:http|max-|job|workers|task-|cache-|disk-|directory-|open-|long-)/)
 const allowed = {
   local: [...ofEveryRole, ...variablesOf(/^(?:data|archive|restore|shards)/)],
   client: [...ofEveryRole, ...variablesOf(/^(?:seeds|cluster-id|transport|insecure-)/), ...credentialVariables],

@@ -501,8 +501,17 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     given: ViewEntry<Value, Key> | undefined,
     change: object,
   ): Uint8Array | null | undefined {
-    if (value === undefined && !isDeepStrictEqual(given?.value, this.#format.decodeFound(current)?.value))
-      throw changedInPlaceError()
+    // An arrow function such as `(entry) => entry.value.count++` returns a number by accident.
+    const isNoObject = value !== null && typeof value !== 'object' && typeof given?.value === 'object'
+    if (
+      (value === undefined || isNoObject) &&
+      !isDeepStrictEqual(given?.value, this.#format.decodeFound(current)?.value)
+    )
+      throw changedInPlaceError(value)
+    if (given !== undefined && value === given)
+      throw new InvalidArgumentError(
+        'The function of the update returned its entry: return the new value, not the entry',
+      )
     if (value == null) return value as null | undefined
     const { bytes, checkUpdate } = this.#format.prepare(value)
     if (checkUpdate !== undefined && !ignoresArguments(change)) checkUpdate(current?.value)
@@ -590,8 +599,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * Deletes the keys of a range within the view, and resolves to the number deleted. It is not atomic.
    *
    * @throws InvalidArgumentError if the range, one of its bounds or `limit` is undefined; if the range covers keys whose
-   * parts have another type than its bounds; or if there is no range and the view's prefix ends in a letter or digit, so
-   * that `tenant1` would take the keys of `tenant10`.
+   * parts have another type than its bounds; or if there is no range and the view's prefix is empty or ends in a letter or
+   * digit, so that `tenant1` would take the keys of `tenant10`.
    * @example
    * await users.clear({ prefix: 'guest-' })
    */
@@ -617,7 +626,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * `kv.clear({ prefix })`, and resolves to the number of deleted keys. After a failure, call it again. A value that is
    * written meanwhile may remain, with its indexes. `timeoutMs` applies to each step separately.
    *
-   * @throws InvalidArgumentError if the prefix ends in a letter or digit, so that `tenant1` would take `tenant10`.
+   * @throws InvalidArgumentError if the prefix is empty or ends in a letter or digit: `tenant1` would take `tenant10`.
    * @example
    * await kv.view('tenants/acme/').destroy()
    */

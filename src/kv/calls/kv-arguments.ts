@@ -144,7 +144,10 @@ export function fenceOf(
   if (fence === undefined) return undefined
   checkArgument('fence', fence, record)
   const key = keyBytes(fence.key, limits)
-  if (fence.revision === undefined) throw new InvalidArgumentError('Expected the fence to have a `revision`')
+  if (fence.revision === undefined)
+    throw new InvalidArgumentError(
+      "Expected the fence to have a `revision`: for a lock's handle, pass `handle.guard()`",
+    )
   checkCount('fence.revision', fence.revision)
   if (shardOf(key, shards) !== shard)
     throw crossShard('The key of the fence is in a different shard than the keys that are written')

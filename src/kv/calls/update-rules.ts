@@ -4,10 +4,12 @@
  *
  * Invariants:
  * 1. An update replaces or removes the expiry of a key only if its options say so.
- * 2. A function that changes its entry in place and returns nothing is refused, because nothing would be written.
+ * 2. A function that changes its entry in place and does not return it is refused, because the change would be lost.
  */
+
 import { asBuffer, copyOf, isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import { checkOptions } from '../../base/options/options.js'
 import { printableKey } from '../../base/printable.js'
 import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
@@ -38,9 +40,9 @@ export function checkPermanent(key: KeyLike, leftMs: number | undefined): void {
   )
 }
 
-export function changedInPlaceError(): InvalidArgumentError {
+export function changedInPlaceError(result?: unknown): InvalidArgumentError {
   return new InvalidArgumentError(
-    'The function of the update changed its entry but returned undefined, which writes nothing: return the new value',
+    `The function of the update changed its entry but returned ${describe(result)}, so the change would be lost: return the new value`,
   )
 }
 

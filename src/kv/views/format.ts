@@ -133,7 +133,7 @@ export class ViewFormat<Value, Key> {
 
   /** Throws InvalidArgumentError if the keys of the view may include those of another view with a longer name. */
   checkWholeDeletion(call: string): void {
-    if (!/[\p{L}\p{M}\p{N}]$/u.test(this.prefix)) return
+    if (!/(?:^|[\p{L}\p{M}\p{N}])$/u.test(this.prefix)) return
     const [own, other] = [this.prefix, `${this.prefix}0`].map((prefix) => JSON.stringify(prefix))
     throw new InvalidArgumentError(
       `${call} of the view ${own} would also delete the keys of a view such as ${other}: end the view's prefix with a separator such as "/", or call \`kv.clear({ prefix: ${own} })\` to delete every key that starts with it`,

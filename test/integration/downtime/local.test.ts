@@ -169,6 +169,16 @@ describe('the downtime of a local store', () => {
 })
 
 describe('the downtime of a sole member on its own thread', () => {
+  it('is decided by QUORATE_LONG_DOWNTIME for a local store', () =>
+    withTempDirectory(async (location) => {
+      {
+        await using store = await openLocal({ location, runtime: clock(-40 * dayMs) })
+        await fill(store.kv)
+      }
+      await using store = await open({ location, env: { QUORATE_LONG_DOWNTIME: 'ignore' } })
+      await expectCounted(store.kv, 0)
+    }))
+
   it('is refused by `open`, and decided by QUORATE_LONG_DOWNTIME', () =>
     withTempDirectory(async (location) => {
       {

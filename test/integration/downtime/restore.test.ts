@@ -5,6 +5,7 @@ import { expect } from 'chai'
 import { type LocalOptions, open, openLocal, salvageLocal, verifyBackup } from '../../../src/index.js'
 import { inProcess } from '../../command/in-process.js'
 import { TestCluster } from '../../support/cluster.js'
+import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { clock, dayMs, expectCounted, expectTtl, fill, minuteMs, tokens } from './support.js'
 
@@ -43,7 +44,9 @@ describe('the age of a backup', () => {
         await using kept = await restore('kept', { restoreFrom: { from, keepExpired: true } })
         await expectCounted(kept.kv, 0)
         expect(kept.restored).to.include({ expired: 0 })
-        await using behind = await restore('behind', { runtime: clock(-2 * weekMs) })
+        const runtime = clock(-2 * weekMs)
+        expect(await failureOf(restore('behind', { runtime }))).to.include({ code: 'WRONG_CLOCK' })
+        await using behind = await restore('behind', { runtime, restoreFrom: { from, keepExpired: true } })
         await expectCounted(behind.kv, 0)
       }))
 

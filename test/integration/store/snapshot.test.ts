@@ -50,7 +50,10 @@ describe('a follower behind the compacted log', () => {
         await writer.close()
         const last = await lastIndexIn(cluster)
         for (const each of cluster.nodes.values()) await untilCaughtUp(each, last)
-        for (const id of ['n1', 'n2', 'n3']) await cluster.stop(id)
+        // A new leader would write to the state of those that are left.
+        const lastLeader = await cluster.waitForLeader(1)
+        await Promise.all(['n1', 'n2', 'n3'].filter((id) => id !== lastLeader).map((id) => cluster.stop(id)))
+        await cluster.stop(lastLeader)
         const states = await Promise.all(
           directories.map((directory) => withDatabase(join(directory, 'state'), (state) => recordsOf(state, 1))),
         )

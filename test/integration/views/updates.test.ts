@@ -67,13 +67,15 @@ describe('an update', () => {
         expect(await view.get('a')).to.include({ version: 1 })
       })
 
-      it('is refused if its function changes the entry and returns nothing', async () => {
+      it('is refused if its function changes the entry and does not return the value', async () => {
         const view = viewOf(stores.local, stores.prefix)
         await view.put('a', { attempts: 0 })
         for (const options of [{}, { keepExpiry: true }])
           for (const call of [
             () => view.update('a', (entry) => void entry!.value.attempts++, options),
             () => view.update('a', async (entry) => void Object.assign(entry!, { value: { attempts: 1 } }), options),
+            () => view.update('a', (entry) => entry!.value.attempts++ as never, options),
+            () => view.update('a', (entry) => entry as never, options),
             () => view.updateMany(['a'], ([entry]) => [void entry!.value.attempts++], options),
           ])
             expect((await failureOf(call())).message).to.include('return the new value')

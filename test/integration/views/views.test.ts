@@ -52,6 +52,8 @@ describe('views', () => {
       expect(() => toKv(view, { mode: 'replace' })).to.throw('`kv.clear(')
       expect(await view.clear({ prefix: '' })).to.equal(1)
     }
+    for (const remove of [() => kv.view('').clear(), () => kv.view('').destroy()])
+      expect((await failureOf(remove())).message).to.include('`kv.clear(')
     for (const name of ['tenant1/', 'tenant1:', '{tenant1}']) {
       await kv.view(prefix + name).put('a', 1)
       expect(await kv.view(prefix + name).clear()).to.equal(1)

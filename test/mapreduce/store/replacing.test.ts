@@ -31,7 +31,7 @@ const habits: Record<string, [definition: string, outcome: unknown]> = {
   'own-name': [`map({ value }, { emit }) { emit(value.customer, this.name.length) }, reduce: (key, v) => v[0]`, 8],
   'index-after-loop': [`${map}, reduce: (key, v) => [...v].length + v[0]`, /only once/],
   'for-in': [`${map}, reduce(key, v) { let sum = 0; for (const i in v) sum += v[i]; return sum }`, /not an array/],
-  generator: [`${map}, *reduce() { yield 1 }`, /JSON cannot hold/],
+  generator: [`${map}, *reduce() { yield 1 }`, /value.* is an object of type/],
   json: [`${map}, reduce: (key, v) => JSON.parse(JSON.stringify(v))[2]`, 30],
   methods: [`${map}, reduce: (key, v) => v.reduce((a, b) => a + b) + [].concat(v)[2] + String(v).length`, 98],
   'method-after-loop': [`${map}, reduce: (key, v) => [...v].length + v.slice().length`, /only once/],
@@ -41,7 +41,7 @@ const habits: Record<string, [definition: string, outcome: unknown]> = {
   'logged-flag': [`${mapText}, reduce(k, v, rereduce = false) { String(rereduce); return rereduce ? 0 : v.length }`, 3],
   'array-test': [`${map}, reduce: (k, v) => structuredClone(v.length === undefined ? [...v] : v)[2]`, 30],
   'logged-values': [`${map}, reduce(k, v) { const all = [...v]; JSON.stringify({ v }) + v; return all.length }`, 3],
-  'read-values': [`${map}, reduce: (k, v) => ({ count: [...v].length, v })`, /JSON cannot hold/],
+  'read-values': [`${map}, reduce: (k, v) => ({ count: [...v].length, v })`, /value.* is an object of type/],
   'two-passes': [`${map}, reduce: (k, v) => v.length + Math.max(...v) - Math.min(...v)`, 23],
   'half-this': [
     `map(doc, { emit }) { emit(doc.value.customer, this.total) }, ${reduce}`,
@@ -63,7 +63,7 @@ const habits: Record<string, [definition: string, outcome: unknown]> = {
   ],
   fallback: [`map: (record, { emit }) => emit(record.customer ?? record.value.customer, 1), ${reduce}`, 3],
   'own-state': [`map(record, { emit }) { this.total ??= 1; emit('ada', 1) }, ${reduce}`, 3],
-  'one-not-a-number': [`${map}, reduce(key, v, { emit }) { emit('bob', 0 / 0); return 7 }`, 7],
+  'one-not-a-number': [`${map}, reduce(key, v, { emit }) { emit('bob', 0 / 0); return 7 }`, /NaN/],
   document: [`map(doc, { emit }) { if (doc.total) emit(doc.customer, 1) }, ${reduce}`, /field of the record's value/],
   this: [`map() { if (this.total) emit(this.customer, 1) }, ${reduce}`, /field of the record's value/],
   'returned-pair': [`map: ({ value }) => [value.customer, 1], ${reduce}`, /call emit/],
@@ -356,8 +356,8 @@ describe('a job over orders', () => {
       expect((await run(job, toArray())).warnings, job).to.deep.equal([])
   })
 
-  it('warns about NaN beside other numbers', async () => {
-    expect((await run('quiet', toKv(own.store.kv.view('quiet/'), replace))).warnings).to.match(/stored as null/)
+  it('refuses NaN beside other numbers', async () => {
+    expect(await failureOf(run('quiet', toKv(own.store.kv.view('quiet/'), replace)))).to.match(/value.rating is NaN/)
   })
 
   it('warns if an empty result clears a view', async () => {

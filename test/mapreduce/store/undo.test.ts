@@ -1,10 +1,12 @@
 /** Tests that whatever a job has done to a view can be undone, and that an undo loses no later value. */
+
 import { existsSync } from 'node:fs'
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromItems, fromKv, outputHistory, type ToViewOptions, toKv, undoOutput } from '../../../src/index.js'
+import { separateReads } from '../../../src/kv/partitions.js'
 import type { AnyView, ViewFactory } from '../../../src/mapreduce/api/views.js'
 import { collect, failureOf, gate, storedEntries } from '../../integration/views/support.js'
 import { until } from '../../support/conditions.js'
@@ -175,17 +177,17 @@ describe('undoOutput', function () {
   /** Starts an undo, and holds it between its reads of the view and its writes. */
   async function heldUndo(view: AnyView, jobId: string) {
     const { kv } = own.store
-    const { getMany } = kv
     const [reached, released] = [gate(), gate()]
-    kv.getMany = async (keys, ...rest) => {
-      const entries = await getMany.call(kv, keys, ...rest)
+    const read: typeof kv.getMany = async (keys, options) => {
+      const entries = await kv.getMany(keys, options)
       // The undo reads the keys in order, and `z` is the last.
       if (!Buffer.from(keys.at(-1) ?? '').equals(Buffer.from(`${view.prefix}z`))) return entries
-      Object.assign(kv, { getMany })
+      Reflect.deleteProperty(kv, separateReads)
       reached.open()
       await released.opened
       return entries
     }
+    Object.defineProperty(kv, separateReads, { value: read, configurable: true })
     const result = undoOutput(view, jobId)
     await reached.opened
     return { result, release: released.open }
