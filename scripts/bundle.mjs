@@ -61,7 +61,10 @@ function fileNamer() {
     if (context.getModuleInfo(id)?.isEntry) return null
     // `open` shares these with the commands, whose code it must not load.
     if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
-    return imported.flatMap(({ name, ids }) => (ids.has(id) ? [name] : [])).join('-') || null
+    // A helper without imports is too small for a file of its own, so it joins the errors, which every store loads.
+    const isHelper = id.startsWith(join(source, 'base')) && context.getModuleInfo(id)?.importedIds.length === 0
+    const module = isHelper ? join(source, 'base/errors.js') : id
+    return imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : [])).join('-') || null
   }
 }
 

@@ -6,4 +6,12 @@
  */
 import type { ExampleException } from './support/released-manual.js'
 
-export const exampleExceptions: readonly ExampleException[] = []
+export const exampleExceptions: readonly ExampleException[] = [
+  'docs/operations/upgrading.md',
+  'docs/troubleshooting.md',
+].map((file) => ({
+  file,
+  replace: 'protocol version 4',
+  with: 'protocol version 5',
+  upgradeStep: 'The protocol version is 5',
+}))

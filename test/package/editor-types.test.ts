@@ -9,6 +9,13 @@ const root = fileURLToPath(new URL('../../..', import.meta.url)).replaceAll('\\'
 const { exports } = JSON.parse(readFileSync(`${root}package.json`, 'utf8')) as { exports: object }
 const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'))
 
+/** The options that select, guard or protect. A call refuses `undefined` for them, so the compiler should too. */
+const strictOptions = [
+  'ArchiveAccess ClearOptions Compare DeletedRange FenceOptions JobStorageOptions LifetimeOptions ListOptions',
+  'LocksOptions MirrorOptions OutputScanOptions QuorateLevelOptions ScanOptions TcpClient TcpSecurity TxnRequest',
+  'ViewRange ViewWatchOptions WatchOptions WriteOptions',
+].flatMap((line) => line.split(' '))
+
 /**
  * The types with an optional member that is not an option. Such a member must not gain `| undefined`, because a program
  * that assigns the object to a type of its own would no longer compile.
@@ -105,8 +112,8 @@ function completionsOf(expression: string): string[] {
 }
 
 describe('the declarations, with exactOptionalPropertyTypes', () => {
-  it('accept undefined for every optional option, and do not add it to results', () => {
-    expect(typesRefusingUndefined(service.getProgram()!)).to.deep.equal(notOptions.toSorted())
+  it('accept undefined for every option where a call does, and do not add it to results', () => {
+    expect(typesRefusingUndefined(service.getProgram()!)).to.deep.equal([...strictOptions, ...notOptions].sort())
   })
 
   it('compile a program that passes undefined and has error codes of its own', () => {

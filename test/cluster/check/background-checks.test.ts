@@ -68,7 +68,8 @@ describe('the background check', () => {
       const logWrites = () => [...cluster.nodes.values()].map((node) => node.status().logWrites)
       const before = logWrites()
       await skip(cluster, 2 * hourMs, 20_000)
-      expect([countOf(cluster, 'a', 'started'), logWrites()]).to.eql([0, before])
+      // The one entry saves the wall clocks, which the test has moved.
+      expect([countOf(cluster, 'a', 'started'), logWrites()]).to.eql([0, before.map((count) => count + 1)])
 
       await skip(cluster, hourMs)
       expect(lastOf(cluster)).to.deep.include({ outcome: 'repaired', rebuilt: [{ group: 1, node: 'b' }] })

@@ -85,7 +85,8 @@ describe('a build', () => {
       for (const value of [0, 1, 2]) await view.put(`${value}`, value, { ttlMs: 5000 })
       const lease = kv.lease({ ttlMs: 5000 })
       await view.put('3', 3, { lease })
-      await Promise.all([kv.touch('n/0'), kv.touch('n/1', { ttlMs: 500_000 }), kv.touch('n/3')])
+      const permanent = { ttlMs: Number.POSITIVE_INFINITY }
+      await Promise.all([kv.touch('n/0', permanent), kv.touch('n/1', { ttlMs: 500_000 }), kv.touch('n/3', permanent)])
       await view.buildIndexes({ repair: true })
       await lease.revoke()
       await runtime.sleep(100_000)
