@@ -61,8 +61,9 @@ function fileNamer() {
     if (context.getModuleInfo(id)?.isEntry) return null
     // `open` shares these with the commands, whose code it must not load.
     if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
-    // A helper without imports is too small for a file of its own, so it joins the errors, which every store loads.
-    const isHelper = id.startsWith(join(source, 'base')) && context.getModuleInfo(id)?.importedIds.length === 0
+    // A helper of the API that has no imports is too small for a file of its own, so it joins the errors.
+    const isHelper =
+      imported[0]?.ids.has(id) && id.startsWith(join(source, 'base')) && !context.getModuleInfo(id)?.importedIds.length
     const module = isHelper ? join(source, 'base/errors.js') : id
     return imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : [])).join('-') || null
   }
