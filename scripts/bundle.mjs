@@ -62,8 +62,9 @@ function fileNamer() {
     // `open` shares these with the commands, whose code it must not load.
     if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
     // A helper of the API that has no imports is too small for a file of its own, so it joins the errors.
+    const isInApi = imported.some(({ name, ids }) => name === 'api' && ids.has(id))
     const isHelper =
-      imported[0]?.ids.has(id) && id.startsWith(join(source, 'base')) && !context.getModuleInfo(id)?.importedIds.length
+      isInApi && id.startsWith(join(source, 'base')) && context.getModuleInfo(id)?.importedIds.length === 0
     const module = isHelper ? join(source, 'base/errors.js') : id
     return imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : [])).join('-') || null
   }

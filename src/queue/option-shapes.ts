@@ -42,7 +42,7 @@ export const queueShapes = {
   tryAddJob: shape({ ...newJob, id: required(string), transaction }),
   cancelJob: shape({ ...waitShape, transaction }),
   rescheduleJob: shape({ ...waitShape, ...due, transaction }),
-  jobOperations: shape({ ...newJob }),
+  jobOperations: shape(newJob),
   listJobs: shape({ ...waitShape, state: string, limit: number }),
   countJobs: shape({ ...read, limit: number }),
   retryJob: shape({ ...fenced, ...due }),

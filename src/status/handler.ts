@@ -10,7 +10,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
 import { shape, string } from '../base/options/option-kinds.js'
-import { checkArgument, checkSurplus, takeOptions } from '../base/options/options.js'
+import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { toPage } from './page.js'
 import { metricsType } from './prometheus.js'
@@ -117,7 +117,6 @@ type Route = (base: string) => Promise<Reply>
 
 function createRouter(node: StatusSource | StatusStore, options: StatusHandlerOptions) {
   const { path = '' } = takeOptions(handlerShape, options)
-  checkArgument('path', path, string)
   const reports = new Reports(node)
   const root = path.replace(/\/+$/, '')
   const routes: Readonly<Record<string, Route>> = {

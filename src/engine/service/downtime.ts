@@ -31,6 +31,7 @@ import {
 } from './clock-readings.js'
 import { isServing } from './corrupt-replica.js'
 import { deleteOverdueKeys, wouldExpireKeys } from './overdue-keys.js'
+import { proposeEntry } from './proposals.js'
 import type { ServedReplica } from './served-replica.js'
 
 const dayMs = 86_400_000
@@ -263,7 +264,7 @@ export class DowntimeService {
       shards: downtimeMs === 0 ? [] : [...this.#servedShards(replica), ...frozen.map(([shard]) => shard)],
       clocks: clocksToSave(savedClocks(replica), readings, replica.memberNodes),
     })
-    return new Promise((resolve) => replica.propose(entry, (_results, refusal) => resolve(refusal === null)))
+    return proposeEntry(replica, entry)
   }
 
   /**

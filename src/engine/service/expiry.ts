@@ -23,7 +23,7 @@ import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { BarrierAction, encodeBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../../kv/codec/command.js'
-import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../../kv/codec/expiry-entry.js'
+import { type ExpiryItem, ExpiryKind, isExpired } from '../../kv/codec/expiry-entry.js'
 import { accessOf } from '../../kv/footprint.js'
 import { readDeadline } from '../machine/expiry-index.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
@@ -33,6 +33,7 @@ import type { Contention } from './contention.js'
 import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
 import type { HistoryReaders } from './history-readers.js'
 import type { IndexExpiry } from './index-expiry.js'
+import { proposeExpiry } from './proposals.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
@@ -135,7 +136,7 @@ export class ExpiryService {
     }
     this.#abandonStaleBarrier(replica, timeMs)
     // A pin whose reader has died ends only when an entry shows that its time has passed.
-    if (replica.machine.pins.isDue(timeMs)) void propose(replica, [])
+    if (replica.machine.pins.isDue(timeMs)) void proposeExpiry(replica, [])
     const current = leadership
     if (!current.isSearching && timeMs >= current.nextSearchMs) {
       current.isSearching = true
@@ -232,7 +233,7 @@ export class ExpiryService {
     if (earliestMs === Number.POSITIVE_INFINITY || timeMs - machine.timeMs < mayLoseMs || leadership.isWritingTime)
       return
     leadership.isWritingTime = true
-    void propose(replica, []).then(() => {
+    void proposeExpiry(replica, []).then(() => {
       leadership.isWritingTime = false
     })
   }
@@ -300,7 +301,7 @@ export class ExpiryService {
   #expire(replica: ServedReplica, shard: number, items: readonly ExpiryItem[]): Promise<boolean> {
     const { contention } = this.#options.transactions ?? {}
     const { locks } = replica.machine
-    if (contention === undefined || !locks.hasAny(shard)) return propose(replica, items)
+    if (contention === undefined || !locks.hasAny(shard)) return proposeExpiry(replica, items)
     const accesses = items.map(({ kind, id }) =>
       kind === ExpiryKind.lease ? locks.accessOfLease(shard, toLatin1(id)) : accessOf([], [toLatin1(id)]),
     )
@@ -310,7 +311,7 @@ export class ExpiryService {
         replica,
         [all],
         () => locks.find([shard], all),
-        (endReservation) => resolve(propose(replica, items).finally(() => endReservation(true))),
+        (endReservation) => resolve(proposeExpiry(replica, items).finally(() => endReservation(true))),
       ),
     )
   }
@@ -356,12 +357,12 @@ export class ExpiryService {
         earliestMs = Math.min(earliestMs, sinceMs + sessionTtlMs)
       else items.push({ kind: ExpiryKind.session, shard, sinceMs, ttlMs: sessionTtlMs, id: fromLatin1(key.slice(3)) })
       if (items.length >= maxItemsPerEntry) {
-        if (!(await propose(replica, items))) return 0
+        if (!(await proposeExpiry(replica, items))) return 0
         items = []
       }
       if (++count % recordsPerSlice === 0) await yieldTick(this.#options.runtime)
     }
-    if (items.length > 0 && this.#isStillLeader(replica, leadership) && !(await propose(replica, items))) return 0
+    if (items.length > 0 && this.#isStillLeader(replica, leadership) && !(await proposeExpiry(replica, items))) return 0
     return earliestMs
   }
 
@@ -373,11 +374,4 @@ export class ExpiryService {
 /** Returns the shard's own time (machine/shard-states.ts). */
 function shardTimeMs(replica: ServedReplica, shard: number): number {
   return replica.logTimeMs() + replica.machine.offsetMs(shard)
-}
-
-/** Proposes an expiry entry, and resolves to whether it was applied. */
-function propose(replica: ServedReplica, items: readonly ExpiryItem[]): Promise<boolean> {
-  const entry = encodeExpiryEntry(items)
-  stampEntry(entry, replica.logTimeMs())
-  return new Promise((resolve) => replica.propose(entry, (_results, refusal) => resolve(refusal === null)))
 }

@@ -5,11 +5,11 @@
  * first two, and an entry must wait for its value, which may be in a group that does not serve yet.
  */
 import { fromLatin1 } from '../../base/bytes.js'
-import { stampEntry } from '../../kv/codec/command.js'
-import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../../kv/codec/expiry-entry.js'
+import { type ExpiryItem, ExpiryKind, isExpired } from '../../kv/codec/expiry-entry.js'
 import { isEntryName } from '../../kv/views/index-layout.js'
 import { countsDowntime, type Deadline, readDeadline } from '../machine/expiry-index.js'
 import { readOrReport } from './corrupt-replica.js'
+import { proposeExpiry } from './proposals.js'
 import type { ServedReplica } from './served-replica.js'
 
 const maxItemsPerEntry = 256
@@ -34,12 +34,7 @@ export async function deleteOverdueKeys(
   isLeading: () => boolean,
 ): Promise<boolean> {
   const untilMs = replica.logTimeMs()
-  const expire = async (items: readonly ExpiryItem[]) => {
-    if (!isLeading()) return false
-    const entry = encodeExpiryEntry(items)
-    stampEntry(entry, replica.logTimeMs())
-    return new Promise<boolean>((resolve) => replica.propose(entry, (_results, refusal) => resolve(refusal === null)))
-  }
+  const expire = async (items: readonly ExpiryItem[]) => isLeading() && proposeExpiry(replica, items)
   const remaining = [...shards]
   const work = async () => {
     let items: ExpiryItem[] = []
