@@ -1,8 +1,10 @@
 /** ClusterBackups backs up and restores a cluster, from any of its nodes or clients. */
+
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pollUntil } from '../base/retry.js'
 import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/restore-entry.js'
+import { guardProtocolVersion } from '../kv/index-guards.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
@@ -64,6 +66,7 @@ export class ClusterBackups {
     let settleUntilMs: number | undefined
     const target = {
       backupId: router.restore?.isDone ? undefined : router.restore?.backupId,
+      keepsGuards: () => router.protocolVersion >= guardProtocolVersion,
       shardsByGroup: async (signal: AbortSignal) => {
         // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.
         settleUntilMs ??= runtime.nowMs() + settleMs

@@ -99,6 +99,7 @@ export function restoreLocal(
   const replica = engine.replica(localGroup)!
   const target = {
     backupId: replica.machine.restoration.backupId,
+    keepsGuards: () => true,
     shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
     propose: async (group: number, entry: Uint8Array) => {
       if (needsSpace(entry)) checkSpace(engine.space, group)

@@ -10,12 +10,13 @@
  *    restore issued after the backup (above all, fencing tokens) are never issued again.
  * 5. A group keeps its shards from the beginning to the end of its restore. No group ends its restore before all groups
  *    have all their keys.
- * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
+ * 6. The views that have indexes are guarded before the store serves. A backup has no guards, so the catalogs say which.
+ * 7. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
 
 import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
-import { toLatin1 } from '../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { formatDateMs, type Runtime, systemRuntime } from '../base/runtime.js'
 import { linkSignals, signalOf } from '../base/signals.js'
@@ -29,9 +30,11 @@ import {
   type ShardEntry,
 } from '../kv/codec/restore-entry.js'
 import type { SavedEntry } from '../kv/codec/saved-entry.js'
+import type { IndexGuard } from '../kv/index-guards.js'
 import type { WaitOptions } from '../kv/kv.js'
-import { shardOf } from '../kv/sharding.js'
-import { isEntryName } from '../kv/views/index-layout.js'
+import { isCatalogName } from '../kv/reserved-keys.js'
+import { shardOf, shardOfTag } from '../kv/sharding.js'
+import { isEntryName, viewPrefixOf } from '../kv/views/index-layout.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
@@ -75,6 +78,8 @@ export interface RestoreSummary extends BackupSummary {
 export interface RestoreTarget {
   /** The id of the backup that the store waits for, in hexadecimal, if that is known. */
   readonly backupId?: string | undefined
+  /** Whether the store's protocol version has index guards. If not, it sets them when it is upgraded. */
+  keepsGuards(): boolean
   /** Resolves to all shards, keyed by the group that currently owns them. */
   shardsByGroup(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
   /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreOutcome`. */
@@ -97,6 +102,7 @@ const maxClockSkewMs = 10 * 60_000
 
 /** The approximate size of one restore entry in a group's log. */
 const stepBytes = 256 * 1024
+const guardsPerStep = 256
 /** How long a shard may be between two groups when a restore begins, and how often its owner is polled. */
 const moveTimeoutMs = 60_000
 const movePollMs = 50
@@ -220,6 +226,7 @@ class RestoreLoader {
   readonly #id: Uint8Array
   readonly #signal: AbortSignal
   readonly #waiting = new Map<number, { entries: ShardEntry[]; bytes: number }>()
+  readonly #guards: IndexGuard[] = []
   /** The groups in which this restore may have begun. */
   readonly #begun = new Set<number>()
   #shardsByGroup: ReadonlyMap<number, readonly number[]> = new Map()
@@ -303,6 +310,8 @@ class RestoreLoader {
 
   async put(entry: ShardEntry['entry']): Promise<void> {
     if (entry.expiry === 'lease' || this.#isLoaded) return
+    const name = toLatin1(entry.key)
+    if (isCatalogName(name)) this.#guards.push({ prefix: viewPrefixOf(name), revision: entry.revision })
     const shard = shardOf(entry.key, this.#groups.size)
     const group = this.#groups.get(shard)!
     const waiting = this.#waiting.get(group) ?? { entries: [], bytes: 0 }
@@ -323,8 +332,18 @@ class RestoreLoader {
     if (!isDone) throw new RefusedError('NOT_EMPTY', `Group ${group} is being restored from another backup`)
   }
 
+  async #loadGuards(group: number, shards: readonly number[]): Promise<void> {
+    const entries = this.#guards
+      .map((guard) => ({ ...guard, shard: shardOfTag(fromLatin1(guard.prefix), this.#groups.size) ?? shards[0]! }))
+      .filter(({ shard }) => this.#groups.get(shard) === group)
+    while (entries.length > 0)
+      await this.#propose(group, { action: RestoreAction.guard, entries: entries.splice(0, guardsPerStep) })
+  }
+
   async end(revision: number): Promise<void> {
     for (const group of [...this.#waiting.keys()]) await this.#flush(group)
+    if (this.#target.keepsGuards())
+      for (const [group, shards] of this.#shardsByGroup) await this.#loadGuards(group, shards)
     const action = RestoreAction.end
     await Promise.all(
       [...this.#shardsByGroup].map(([group, shards]) => this.#propose(group, { action, revision, shards })),

@@ -280,7 +280,7 @@ function explain(error: unknown, { replica }: HeldState): unknown {
 function shardsOf(entry: Uint8Array): readonly number[] {
   if (isBarrierEntry(entry)) return []
   const step = readRestoreEntry(entry)
-  return step.action === RestoreAction.put ? step.entries.map(({ shard }) => shard) : step.shards
+  return 'entries' in step ? step.entries.map(({ shard }) => shard) : step.shards
 }
 
 /**

@@ -4,7 +4,7 @@
  * Invariant: values are deleted before their index entries, so an interrupted call leaves no value unindexed.
  */
 
-import { fromLatin1 } from '../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { checkOptions } from '../base/options/options.js'
 import { withCopiedFence } from './calls/kv-conveniences.js'
@@ -12,9 +12,11 @@ import { limitOf, rangeOf } from './calls/ranges.js'
 import type { KeyRange } from './codec/range-index.js'
 import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import { encloses, textRangeOf } from './footprint.js'
-import type { WaitOptions } from './kv.js'
+import type { DeleteResult, WaitOptions } from './kv.js'
 import { kvShapes } from './option-shapes.js'
+import { isCatalogName } from './reserved-keys.js'
 import { chunksOf, keysPerDelete } from './views/chunks.js'
+import { liftGuard } from './views/guards.js'
 import { viewPrefixOf } from './views/index-layout.js'
 import { deleteIndexesOfCleared, listCatalogs } from './views/stored-indexes.js'
 
@@ -29,12 +31,24 @@ export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<
   let deleted = 0
   for await (const keys of chunksOf(kv.keys({ ...bounds, limit, reverse, signal, timeoutMs }), keysPerDelete)) {
     const results = await Promise.all(keys.map((key) => kv.delete(key, options)))
+    await liftGuardsOfCatalogs(kv, keys, results, { signal, timeoutMs })
     deleted += results.filter((result) => result.deleted).length
   }
   if (deleted < limitOf({ limit }))
     for await (const root of viewsWithin(kv, range, { signal, timeoutMs }))
       await deleteIndexesOfCleared(kv, root, options)
   return deleted
+}
+
+/** The range may contain catalogs, as that of the whole store does. */
+async function liftGuardsOfCatalogs(
+  kv: ExtendedKV,
+  keys: readonly Uint8Array[],
+  results: readonly DeleteResult[],
+  wait: WaitOptions,
+): Promise<void> {
+  for (const [at, name] of keys.map(toLatin1).entries())
+    if (isCatalogName(name)) await liftGuard(kv, name, wait, results[at]!.revision)
 }
 
 async function* viewsWithin(kv: ExtendedKV, range: KeyRange, wait: WaitOptions): AsyncGenerator<string> {

@@ -41,6 +41,8 @@ export interface KeyWrite {
   readonly value: Uint8Array | null
   /** A TTL in milliseconds, a lease id, `keepExpiry`, or undefined for none. */
   readonly expiry: number | Uint8Array | typeof keepExpiry | undefined
+  /** The length of the prefix of the view whose indexes the put maintains, or 0. Index guards ignore a put without it. */
+  readonly viewLength?: number | undefined
 }
 
 export interface Footprint extends Access {

@@ -83,7 +83,6 @@ import type {
   ViewWatch,
   ViewWatchOptions,
 } from './views/types.js'
-import { ignoresArguments } from './views/user-functions.js'
 import { decodedWatch } from './views/view-watch.js'
 
 export type * from './views/mirror/types.js'
@@ -183,7 +182,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const { values } = this.#format
     if (this.#format.convertsInput)
       throw new InvalidArgumentError('A new schema would remove the conversion: call `withSchema` before `withInput`')
-    return this.#withCodec<Read, Written>(new SchemaCodec(values, { schema, upgrade, prefix: this.prefix }))
+    return this.#withCodec<Read, Written>(new SchemaCodec(values, { schema, upgrade }))
   }
 
   /**
@@ -412,9 +411,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   /** Like `kv.put`: encodes the value and writes it. */
   async put(key: Key, value: Input, options?: PutOptions): Promise<WriteResult> {
     const own = this.#format.keyOf(key)
-    const { bytes, checkUpdate, isConverted } = this.#format.prepare(value)
+    const { bytes, checkUpdate } = this.#format.prepare(value)
     // A condition on the current value shows that the caller has read it.
-    if (isConverted && checkUpdate && (options?.ifRevision || options?.ifVersion))
+    if (checkUpdate && (options?.ifRevision || options?.ifVersion))
       return this.#putChecked(own, bytes, checkUpdate, checkOptions(kvShapes.put, options))
     return this.#writes.put(own, bytes, options)
   }
@@ -462,7 +461,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     checkArgument('change', change, callback)
     const changed = async (current: KeyValue | undefined) => {
       const given = this.#format.decodeFound(current)
-      return this.#encodeChange(await change(given), current, given, change)
+      return this.#encodeChange(await change(given), current, given)
     }
     return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
   }
@@ -488,7 +487,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
       const values = await change([...given])
       checkArgument('the result of change', values, list)
       const size = BatchSize.for(this.#kv, values.length)
-      return Array.from(values, (value, at) => size.add(this.#encodeChange(value, current[at], given[at], change)))
+      return Array.from(values, (value, at) => size.add(this.#encodeChange(value, current[at], given[at])))
     }
     const keySize = BatchSize.for(this.#kv, keys.length)
     const own = keys.map((key) => keySize.add(this.#format.keyOf(key)))
@@ -499,7 +498,6 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     value: Input | null | undefined,
     current: KeyValue | undefined,
     given: ViewEntry<Value, Key> | undefined,
-    change: object,
   ): Uint8Array | null | undefined {
     // An arrow function such as `(entry) => entry.value.count++` returns a number by accident.
     const isNoObject = value !== null && typeof value !== 'object' && typeof given?.value === 'object'
@@ -514,7 +512,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
       )
     if (value == null) return value as null | undefined
     const { bytes, checkUpdate } = this.#format.prepare(value)
-    if (checkUpdate !== undefined && !ignoresArguments(change)) checkUpdate(current?.value)
+    checkUpdate?.(current?.value)
     return bytes
   }
 

@@ -24,9 +24,11 @@ import { waitShape } from '../base/options/option-kinds.js'
 import { checkOptions, checkTimeout } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
+import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import type { DowntimeService } from '../engine/service/downtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
+import { guardStoredViews } from '../kv/views/stored-indexes.js'
 import type { Locks, NamedLock } from '../lock/index.js'
 import { defaultPrefix } from '../lock/queue-entries.js'
 import { clearEarlierLocks } from '../lock/sole-owner.js'
@@ -70,12 +72,24 @@ export async function openLocalStore(options: LocalOptions, { countsDowntime = t
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
     await clearEarlierLocks(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
+    if (engine.identity.lacksGuards) await guardEarlierIndexes(store, engine)
     return store
   } catch (error) {
     downtime?.close()
     await engine.close()
     throw error
   }
+}
+
+/** A store that cannot do this still opens, so that its data can be read. It tries again when it is next opened. */
+function guardEarlierIndexes(store: LocalStore, engine: LocalEngine): Promise<void> {
+  // A restore guards what it loads, and the store serves nothing before it has ended.
+  const { isOpen } = engine.replica(localGroup)!.machine.restoration
+  return isOpen
+    ? Promise.resolve()
+    : guardStoredViews(store.kv, {})
+        .then(() => engine.markGuarded())
+        .catch(() => {})
 }
 
 /** An open store without replication. Create one with `openLocal`. */

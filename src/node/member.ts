@@ -31,6 +31,7 @@ import { CheckState } from '../cluster/check/check-state.js'
 import { RepairService } from '../cluster/check/repair-service.js'
 import { ClusterSpace } from '../cluster/cluster-space.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
+import { IndexGuarding } from '../cluster/index-guarding.js'
 import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import type { BalanceContext, MemberContext } from '../cluster/member-context.js'
@@ -349,6 +350,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       space,
     ),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
+    new IndexGuarding({ runtime, router, host, keeper, kv: client }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
     ...(archiver === undefined ? [] : [archiver]),
   ]

@@ -47,6 +47,7 @@ import {
   type WatchRequest,
   type WatchSection,
 } from '../kv/codec/watch-protocol.js'
+import { type GuardBackend, guardBackend } from '../kv/index-guards.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -84,6 +85,7 @@ import { type OrderingBackend, orderingBackend, type TransactionBackend } from '
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { runUpdate } from '../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../kv/view.js'
+import { admitPlainWrite } from '../kv/views/guards.js'
 import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'
@@ -251,7 +253,27 @@ export class ModelKV implements Store {
     const expiry = expiryOf(options)
     const leases = this.#arguments.leases(options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    return this.#call('write', wait, () => this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)))
+    return this.#put([{ name: modelKey(bytes) }], wait, () =>
+      this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)),
+    )
+  }
+
+  /** Makes a write that has puts, unless one of them would bypass an index. */
+  readonly #put: ModelTransactionOptions['put'] = async (puts, wait, execute) => {
+    for (const next = stepOptions(this.#options, wait); ; ) {
+      const outcome = await this.#call('write', next(), () => {
+        const guard = puts.map(({ name, viewLength }) => this.store.guards.findBypassed(name, viewLength)).find(Boolean)
+        return guard === undefined ? { result: execute() } : { guard }
+      })
+      if (outcome.guard === undefined) return outcome.result
+      await admitPlainWrite(this, outcome.guard)
+    }
+  }
+
+  /** @internal */
+  get [guardBackend](): GuardBackend {
+    const { guards } = this.store
+    return (guard, isSet, wait) => this.#call('write', wait, () => (isSet ? guards.set(guard) : guards.lift(guard)))
   }
 
   async #attach(leases: readonly LeaseHandle[], options: WaitOptions): Promise<WaitOptions> {
@@ -327,7 +349,7 @@ export class ModelKV implements Store {
     const expiry = expiryOf(options)
     const leases = this.#arguments.leases(options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    return this.#call('write', wait, () =>
+    return this.#put([{ name: modelKey(bytes) }], wait, () =>
       this.store.increment(bytes, amount, condition, () => this.#resolveExpiry(expiry)),
     )
   }
@@ -340,7 +362,10 @@ export class ModelKV implements Store {
   async #transact({ shard, transaction, leases }: CheckedTransaction, options: FenceOptions): Promise<TxnResult> {
     const fence = this.#arguments.fence(options, shard)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    return this.#call('write', wait, () =>
+    const puts = transaction.branches
+      .flat()
+      .flatMap(({ key, value }) => (value === null ? [] : { name: modelKey(key) }))
+    return this.#put(puts, wait, () =>
       this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
     )
   }
@@ -388,6 +413,7 @@ export class ModelKV implements Store {
       runtime,
       turns: this.#turns,
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
+      put: this.#put,
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }
     return {

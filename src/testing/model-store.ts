@@ -17,6 +17,7 @@ import { checkedMethods } from '../base/public-calls.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
+import { GuardSet } from '../kv/index-guards.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
 import { testingShapes } from './option-shapes.js'
 
@@ -107,6 +108,8 @@ export class ModelStore {
   readonly leases = new Map<string, ModelLease>()
   /** @internal The open snapshots by id, each with the time until which its readers keep it. */
   readonly snapshots = new Map<string, { copy: ModelStore; timeMs: number; holders: Map<object, number> }>()
+  /** @internal Only the writes of clients respect them. */
+  readonly guards = new GuardSet()
   readonly #entries = new Map<string, Entry>()
   /** All keys in sorted order. It is null after a key was added or removed, until the next scan. */
   #sortedKeys: string[] | null = []

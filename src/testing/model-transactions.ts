@@ -11,7 +11,7 @@ import type { LeaseHandle } from '../kv/calls/lease-handle.js'
 import { type Turn, Turns } from '../kv/calls/turns.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { StepKind } from '../kv/codec/transaction.js'
-import { contains, keepExpiry, type TextRange } from '../kv/footprint.js'
+import { contains, type KeyWrite, keepExpiry, type TextRange } from '../kv/footprint.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../kv/transactions/backend.js'
 import { type ModelLifetime, type ModelStore, modelKey } from './model-store.js'
@@ -26,6 +26,12 @@ export interface ModelTransactionOptions {
   readonly turns: Turns
   /** Runs `execute` at the store, through the simulated network. */
   readonly call: <Result>(kind: 'read' | 'write', options: WaitOptions, execute: () => Result) => Promise<Result>
+  /** Like `call`, for a write that index guards may refuse. */
+  readonly put: <Result>(
+    puts: readonly Pick<KeyWrite, 'name' | 'viewLength'>[],
+    options: WaitOptions,
+    execute: () => Result,
+  ) => Promise<Result>
   readonly resolveExpiry: (requested: WantedLifetime) => ModelLifetime | undefined
 }
 
@@ -67,7 +73,8 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
     commit: async (footprint) => {
       for (const lease of new Set<LeaseHandle | undefined>(footprint.writes.map(({ lease }) => lease)))
         await lease?.attach(0, remaining())
-      return call('write', remaining(), () => findConflict(store, footprint) ?? write(options, footprint))
+      const puts = footprint.writes.filter(({ value }) => value !== null)
+      return options.put(puts, remaining(), () => findConflict(store, footprint) ?? write(options, footprint))
     },
     awaitTurn: async (footprint, attemptMs) => {
       turn?.end()

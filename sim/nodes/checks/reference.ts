@@ -749,7 +749,8 @@ export class ReferenceMachine {
       }
       case CommandType.step:
       case CommandType.lease:
-        throw new Error('A step or a lease command cannot be executed as a write')
+      case CommandType.guard:
+        throw new Error('A step, a lease command or the change of a guard cannot be executed as a write')
       default:
         return type satisfies never
     }

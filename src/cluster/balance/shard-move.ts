@@ -156,7 +156,9 @@ async function handOver(move: Move): Promise<void> {
   const state = machine.exports.metadata(shard)
   if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
   const remainingKeys = new Set([...unsentKeys, ...machine.exports.takeChanges(changed)])
-  const remaining = [...remainingKeys].map((key) => machine.exports.movedRecord(key))
+  const remaining = [...remainingKeys]
+    .map((key) => machine.exports.movedRecord(key))
+    .concat(machine.exports.guards(shard))
   const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
   for (const records of before) await sendPart(move, records, { isFrozen: true })
 

@@ -9,7 +9,7 @@
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
-import { protocolVersionOf, withVersionAtLeast } from '../../shard/map/cluster-map.js'
+import { beginningAt, protocolVersionOf, withVersionAtLeast } from '../../shard/map/cluster-map.js'
 import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
@@ -187,7 +187,7 @@ export class Bootstrapper {
     if (outcome.kind === 'bootstrapped') {
       const { clusterId, protocolVersion } = outcome
       checkExpectedCluster('The unfinished bootstrap', clusterId, this.#options.clusterId)
-      const map = withVersionAtLeast({ ...router.map, clusterId }, protocolVersion)
+      const map = beginningAt({ ...router.map, clusterId }, protocolVersion)
       checkMemberVersion(`cluster ${clusterId}`, protocolVersionOf(map))
       const records = initialReplicas(map, nodeId)
       const identity = { ...this.#identity, clusterId }

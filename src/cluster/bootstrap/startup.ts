@@ -26,7 +26,13 @@ import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import type { Identity, PendingAdmission, ReplicaRecord } from '../../engine/storage/directory/identity.js'
-import { type BootstrapOptions, type ClusterMap, isOutdated, protocolVersionOf } from '../../shard/map/cluster-map.js'
+import {
+  type BootstrapOptions,
+  beginningAt,
+  type ClusterMap,
+  isOutdated,
+  protocolVersionOf,
+} from '../../shard/map/cluster-map.js'
 import { makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
@@ -233,7 +239,7 @@ async function initializeForBootstrap(
   // No peer can distinguish this directory from an earlier, lost one, whose cluster other nodes may have joined. A
   // random cluster id keeps the two apart.
   const clusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
-  const map = { ...initialMap, clusterId, protocolVersion: protocol.latest }
+  const map = beginningAt({ ...initialMap, clusterId }, protocol.latest)
   const identity: Identity = {
     nodeId,
     clusterId,

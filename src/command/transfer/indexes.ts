@@ -2,16 +2,17 @@
  * Keeps the indexes of views from being silently wrong after an import, which writes values without their index
  * entries. Only the application has the functions that compute those entries (docs/internals/indexes.md).
  *
- * Invariant: a reset index is `building`, so lookups reject until `buildIndexes()` has visited every key. Its entries
- * stay and writers maintain them, and writers check a unique index that was ready against the values too.
+ * Invariant: a reset index has failed, so it is not used until `buildIndexes()` has visited every key.
  */
+
 import { randomUUID } from 'node:crypto'
 import { toLatin1 } from '../../base/bytes.js'
 import { RefusedError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
-import type { KV, WaitOptions } from '../../kv/kv.js'
+import type { KeyValue, KV, WaitOptions } from '../../kv/kv.js'
 import { indexPrefix } from '../../kv/reserved-keys.js'
-import { currentRecords, emptyCatalog, type IndexRecord, isEnforced, parseCatalog } from '../../kv/views/catalog.js'
+import { currentRecords, emptyCatalog, isLive, parseCatalog, withFields } from '../../kv/views/catalog.js'
+import { liftGuard } from '../../kv/views/guards.js'
 
 const root = Buffer.from(indexPrefix)
 const catalogKeyOf = (view: Uint8Array) => Buffer.concat([root, view, Buffer.of(0)])
@@ -48,18 +49,11 @@ async function listViewsUnder(kv: KV, prefix: Uint8Array, wait: WaitOptions): Pr
 
 /** Marks the indexes of a view as unbuilt. A new `resetId` also fails a build that has already passed some keys. */
 export async function resetIndexes(kv: KV, view: Uint8Array, wait: WaitOptions): Promise<void> {
-  const resetId = randomUUID()
-  const reset = (index: IndexRecord): IndexRecord => {
-    const wasReady = isEnforced(index) || undefined
-    return { ...index, state: 'building', resetId, isProvisional: undefined, wasReady }
+  const fields = { state: 'dropping', failure: 'an import has written the view', resetId: randomUUID() } as const
+  const reset = (entry: KeyValue | undefined) => {
+    const catalog = parseCatalog(entry) ?? emptyCatalog
+    return entry && JSON.stringify(withFields(catalog, catalog.indexes.filter(isLive), fields))
   }
-  await kv.update(
-    catalogKeyOf(view),
-    (entry) => {
-      const catalog = parseCatalog(entry) ?? emptyCatalog
-      const indexes = catalog.indexes.map((index) => (index.state === 'dropping' ? index : reset(index)))
-      return JSON.stringify({ ...catalog, indexes })
-    },
-    wait,
-  )
+  await kv.update(catalogKeyOf(view), reset, wait)
+  await liftGuard(kv, toLatin1(catalogKeyOf(view)), wait)
 }

@@ -214,8 +214,14 @@ export class LocalEngine implements ReplicaSource {
   /** Reads the records that every request and timer depends on, so that opening fails if one of them is corrupt. */
   #loadMetadata(): void {
     const { machine } = this.#replica
-    void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen, machine.clocks]
+    void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen, machine.clocks, machine.guards.size]
     for (let shard = 0; shard < this.#identity.shards; shard++) machine.revisionOf(shard)
+  }
+
+  /** Records that all indexes have their guards. */
+  markGuarded(): Promise<void> {
+    this.#identity = { ...this.#identity, lacksGuards: false }
+    return this.#storeIdentity()
   }
 
   async #storeIdentity(): Promise<void> {

@@ -5,12 +5,15 @@ import { localKind, localVersion, localVersions } from '../storage/directory/for
 
 export const defaultShards = 64
 export const idBytes = 8
+const firstGuardedVersion = 5
 
 /** The permanent properties of a local store's data directory. */
 export interface LocalIdentity {
   readonly shards: number
   /** Distinguishes this directory from others. A watch cursor is valid only in the directory that issued it. */
   readonly id: string
+  /** Whether it may have indexes without guards, because a release before format 5 has written it. */
+  readonly lacksGuards?: boolean
 }
 
 /** The directory has a format version that this release does not know. Its data need not be corrupt. */
@@ -18,8 +21,9 @@ export class UnknownVersionError extends CorruptionError {
   override readonly name = 'CorruptionError'
 }
 
-export function encodeIdentity({ shards, id }: LocalIdentity): Uint8Array {
-  return new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex')).finish()
+export function encodeIdentity({ shards, id, lacksGuards }: LocalIdentity): Uint8Array {
+  const writer = new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex'))
+  return (lacksGuards ? writer.u8(1) : writer).finish()
 }
 
 /** Decodes the identity of the directory `location`. A new directory has none. */
@@ -38,6 +42,7 @@ export function decodeIdentity(
   if (!localVersions.includes(version))
     throw new UnknownVersionError(`${location} was written by another version of quorate (version ${version})`)
   const identity = { version, shards: reader.varint(), id: Buffer.from(reader.raw(idBytes)).toString('hex') }
+  const lacksGuards = version < firstGuardedVersion || (reader.remaining > 0 && reader.u8() === 1)
   reader.end()
-  return identity
+  return { ...identity, lacksGuards }
 }

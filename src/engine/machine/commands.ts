@@ -16,13 +16,21 @@ import {
   CommandStatus,
   CommandType,
   lockedVersion,
+  readGuardChange,
   readLeaseAction,
 } from '../../kv/codec/command.js'
 import { LeaseAction } from '../../kv/codec/expiry.js'
 import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
-import { maxResultBytes, readTransaction, runTransaction } from '../../kv/codec/transaction.js'
+import {
+  maxResultBytes,
+  readTransaction,
+  runTransaction,
+  StepKind,
+  type Transaction,
+} from '../../kv/codec/transaction.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { ExpiryIndex } from './expiry-index.js'
+import type { Guards } from './guards.js'
 import type { KeyWriter } from './key-writer.js'
 import type { SessionRecord } from './records/session-record.js'
 import { maxTextBytes, ValueRecord } from './records/value-record.js'
@@ -43,6 +51,7 @@ const absentKey = { version: 0, revision: 0 }
 
 interface MachineParts {
   readonly expiries: ExpiryIndex
+  readonly guards: Guards
   readonly locks: KeyLocks
   readonly restoration: Restoration
   readonly transactions: Transactions
@@ -77,12 +86,17 @@ export class Commands {
     const { type, fence } = command
     if (this.#machine.restoration.isOpen) return retryResult
     if (type === CommandType.step) return this.#machine.transactions.apply(shard.shard, command.value!)
+    if (type === CommandType.guard) return this.#changeGuard(shard, command)
+    const transaction = type === CommandType.transaction ? readTransaction(command.value!) : undefined
+    const bypass =
+      command.respectsGuards && this.#machine.guards.size > 0 ? this.#guardRefusal(command, transaction) : null
+    if (bypass !== null) return bypass
     if (this.#machine.locks.findForCommand(command) !== undefined) return lockedResult
     if (fence !== undefined) {
       const { version, revision } = this.#values.get(toLatin1(fence.key)) ?? absentKey
       if (revision !== fence.revision) return { status: CommandStatus.fenced, version, revision }
     }
-    if (type === CommandType.transaction) return this.#transact(shard, command, session)
+    if (type === CommandType.transaction) return this.#transact(shard, transaction!, session)
     if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
     const name = command.keyText
     const slot = this.#values.slot(name)
@@ -98,6 +112,27 @@ export class Commands {
       default:
         return type satisfies never
     }
+  }
+
+  #changeGuard({ shard }: ShardState, command: CommandInBatch): CommandResult {
+    const { isSet, revision } = readGuardChange(command.value!)
+    const guard = { prefix: command.keyText, revision }
+    if (isSet) this.#machine.guards.set(shard, guard)
+    else this.#machine.guards.lift(guard)
+    return { status: CommandStatus.ok, version: 0, revision: 0 }
+  }
+
+  /** It does not depend on conditions, so that a call which can bypass an index is refused every time. */
+  #guardRefusal(command: CommandInBatch, transaction: Transaction | undefined): CommandResult | null {
+    const { guards } = this.#machine
+    const { type } = command
+    if (type === CommandType.put || type === CommandType.increment) return guards.refusal(command.keyText)
+    for (const steps of transaction?.branches ?? [])
+      for (const { kind, key } of steps) {
+        const refusal = kind === StepKind.put ? guards.refusal(toLatin1(key)) : null
+        if (refusal !== null) return refusal
+      }
+    return null
   }
 
   #put(shard: ShardState, command: CommandInBatch, name: string, slot: Slot): CommandResult {
@@ -134,7 +169,7 @@ export class Commands {
     return { status: CommandStatus.ok, version, revision, body }
   }
 
-  #transact(shard: ShardState, { value }: CommandInBatch, session: SessionRecord): CommandResult {
+  #transact(shard: ShardState, transaction: Transaction, session: SessionRecord): CommandResult {
     // Most keys are checked, read and written, and each lookup of a key that is not cached would read LevelDB.
     const slots = new Map<string, Slot>()
     const read = (key: string) => {
@@ -145,7 +180,7 @@ export class Commands {
       }
       return (slot.record as ValueRecord | null) ?? undefined
     }
-    const outcome = runTransaction(readTransaction(value!), { revision: shard.revision, read })
+    const outcome = runTransaction(transaction, { revision: shard.revision, read })
     if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
     const { writes, body } = outcome
     const bytes = body?.length ?? 0

@@ -28,6 +28,7 @@ import { ArchiveReader } from './archive-reader.js'
 import { Barriers } from './barriers.js'
 import { Commands } from './commands.js'
 import { ExpiryIndex } from './expiry-index.js'
+import { Guards } from './guards.js'
 import { KeyWriter } from './key-writer.js'
 import { isHeld, Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
@@ -87,6 +88,8 @@ export class KvMachine {
   readonly watches: WatchPolls
   /** The group's side of backup barriers. */
   readonly barriers: Barriers
+  /** The prefixes under which puts must maintain indexes. */
+  readonly guards: Guards
   /** Keeps old versions for `kv.snapshot()`. */
   readonly pins: Pins
   /** Fills the group from a backup. */
@@ -142,11 +145,12 @@ export class KvMachine {
     this.archive = new ArchiveReader(store, this.history)
     this.watches = new WatchPolls({ history: this.history, revisionOf })
     this.barriers = new Barriers(store)
-    const { expiries, history } = this
-    this.restoration = new Restoration({ store, values, shards: this.#shards, expiries, history })
+    this.guards = new Guards(store)
+    const { expiries, history, guards } = this
+    this.restoration = new Restoration({ store, values, shards: this.#shards, expiries, history, guards })
     const isRestoring = () => this.restoration.isOpen
-    this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, isRestoring })
-    this.exports = new ShardExport(store, this.#shards, history, this.census)
+    this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, guards, isRestoring })
+    this.exports = new ShardExport(store, this.#shards, history, this.census, guards)
     this.#writer = new KeyWriter(store, this.#shards, values, expiries, history, this.recentWrites)
     const serves = (shard: number) => this.serves(shard)
     this.locks = new KeyLocks({ store, expiries, serves })
@@ -155,6 +159,7 @@ export class KvMachine {
       values,
       serves,
       revisionOf,
+      guards,
       locks: this.locks,
       pins: this.pins,
       recentWrites: this.recentWrites,
@@ -348,6 +353,7 @@ export class KvMachine {
     this.#sessions.invalidate()
     this.pins.invalidate()
     this.barriers.invalidate()
+    this.guards.invalidate()
     this.restoration.invalidate()
     this.history.invalidate()
     this.expiries.invalidate()

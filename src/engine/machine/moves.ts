@@ -24,11 +24,13 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { type CommandResult, CommandStatus, readGuardChange } from '../../kv/codec/command.js'
 import { MoveAction, type MovedRecord, type MoveEntry } from '../../kv/codec/move-entry.js'
+import type { IndexGuard } from '../../kv/index-guards.js'
 import { shardOfLatin1 } from '../../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
+import type { Guards } from './guards.js'
 import { decodeRecord, RecordType, shardKeyPrefix } from './records/records.js'
 import {
   currentOwner,
@@ -48,6 +50,7 @@ export interface MovesOptions {
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
   readonly history: WatchHistory
+  readonly guards: Guards
   /** Whether the group is being restored from a backup, or is waiting for that. */
   readonly isRestoring: () => boolean
 }
@@ -208,6 +211,7 @@ export class Moves {
     shards.drop(shard)
     expiries.invalidateShard(shard)
     history.leave(shard)
+    this.#options.guards.leave(shard)
     shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.gone, epoch, group: ownership.group })
     return succeeded(epoch)
   }
@@ -249,8 +253,12 @@ export class Moves {
   }
 
   #put(shard: number, records: readonly MovedRecord[]): void {
-    const { store, values } = this.#options
+    const { store, values, guards } = this.#options
     for (const [key, value] of records) {
+      if (key.charCodeAt(0) === RecordType.guard) {
+        guards.set(shard, guardOf(key, value))
+        continue
+      }
       if (key.charCodeAt(0) === RecordType.value) {
         values.put(shard, values.slot(key.slice(1)), value && ValueRecord.decode(value))
         continue
@@ -281,6 +289,11 @@ export class Moves {
     this.#waiting.clear()
     this.wake()
   }
+}
+
+/** Decodes a moved guard. Throws CorruptionError `MALFORMED`. */
+function guardOf(key: string, value: Uint8Array | null): IndexGuard {
+  return { prefix: key.slice(1), revision: readGuardChange(value ?? new Uint8Array(0)).revision }
 }
 
 function isAt(ownership: ShardOwnership, phase: OwnershipPhase, epoch: number): boolean {
@@ -351,12 +364,13 @@ export function checkMoveStep(entry: MoveEntry, shards: number): void {
   if (action !== MoveAction.fill && action !== MoveAction.install) return
   for (const [key, value] of entry.records) {
     const type = key.charCodeAt(0)
-    if (type < RecordType.value || type > RecordType.transactions)
+    if (type < RecordType.value || type > RecordType.guard)
       throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
     if (type === RecordType.value && shardOfLatin1(key, 1, shards) !== shard)
       throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')
-    if (value === null) continue
-    if (type === RecordType.value) readValueFields(value)
+    if (type === RecordType.guard) guardOf(key, value)
+    else if (value === null) continue
+    else if (type === RecordType.value) readValueFields(value)
     else decodeRecord(shardKeyPrefix(shard) + key, value)
   }
 }

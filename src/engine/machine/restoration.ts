@@ -13,6 +13,7 @@ import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
 import { RestoreAction, type RestoreEntry, RestoreOutcome, type ShardEntry } from '../../kv/codec/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
+import type { Guards } from './guards.js'
 import { restoreKey } from './records/records.js'
 import { RestorePhase, RestoreRecord } from './records/restore-record.js'
 import { OwnershipPhase } from './records/shard-ownership.js'
@@ -27,6 +28,7 @@ export interface RestorationOptions {
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
   readonly history: WatchHistory
+  readonly guards: Guards
 }
 
 export class Restoration {
@@ -82,6 +84,8 @@ export class Restoration {
     else if (!isDone && entry.action === RestoreAction.put) {
       if (record.phase === RestorePhase.begun) this.#save(new RestoreRecord(id, RestorePhase.filling))
       for (const each of entry.entries) this.#put(each, timeMs)
+    } else if (!isDone && entry.action === RestoreAction.guard) {
+      for (const guard of entry.entries) this.#options.guards.set(guard.shard, guard)
     } else if (!isDone && entry.action === RestoreAction.end) {
       if (entry.revision > 0) this.#end(id, entry.revision, entry.shards)
       else if (record.phase === RestorePhase.begun) this.#save(null)

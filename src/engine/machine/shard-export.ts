@@ -1,10 +1,13 @@
 /** ShardExport reads a shard that is moving out of the group, in the form in which the other group receives it. */
+
 import { Writer } from '../../base/codec.js'
+import { encodeGuardChange } from '../../kv/codec/command.js'
 import type { MovedRecord, MovedShard } from '../../kv/codec/move-entry.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, StateRecord } from '../storage/state/record-table.js'
 import { isIndexKey, recordPrefixLength, valueKeyOf } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
+import type { Guards } from './guards.js'
 import { RecordType, shardKeyPrefix, shardPrefix } from './records/records.js'
 import type { ShardCensus } from './shard-census.js'
 import type { ShardStates } from './shard-states.js'
@@ -15,12 +18,14 @@ export class ShardExport {
   readonly #shards: ShardStates
   readonly #history: WatchHistory
   readonly #census: ShardCensus
+  readonly #guards: Guards
 
-  constructor(store: StateStore, shards: ShardStates, history: WatchHistory, census: ShardCensus) {
+  constructor(store: StateStore, shards: ShardStates, history: WatchHistory, census: ShardCensus, guards: Guards) {
     this.#store = store
     this.#shards = shards
     this.#history = history
     this.#census = census
+    this.#guards = guards
   }
 
   /** Stores the shard's pending history and returns the shard's metadata, for a move. The history must be loaded. */
@@ -37,6 +42,14 @@ export class ShardExport {
       timeMs: this.#shards.timeIn(state),
       blocks,
     }
+  }
+
+  /** Returns the index guards that a frozen shard takes with it. */
+  guards(shard: number): MovedRecord[] {
+    const type = String.fromCharCode(RecordType.guard)
+    return this.#guards
+      .covering(shard)
+      .map(({ prefix, revision }) => [type + prefix, encodeGuardChange(true, revision)])
   }
 
   /** Starts tracking which records of a shard change. */

@@ -83,6 +83,7 @@ export class RangeCheck {
   writesOfCommand(command: CommandInBatch): readonly PendingWrite[] {
     const { type, shard } = command
     if (type === CommandType.lease) return isRevocation(command) ? [{ shard, lease: command.keyText }] : []
+    if (type === CommandType.guard) return []
     if (type !== CommandType.step) return this.#replica.machine.locks.accessOf(command).writes.map(({ name }) => name)
     const parts = command.value![0] === StepMark.none ? partsOf(readStep(command.value!), shard) : []
     return parts.flatMap(({ footprint }) => footprint.writes.map(({ name }) => name))

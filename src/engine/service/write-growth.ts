@@ -66,8 +66,8 @@ const sumOf = (changes: readonly { bytes: number }[]): number => changes.reduce(
 /** A command whose condition fails writes nothing, and its caller should learn of the condition. */
 function writesOf(machine: KvMachine, command: CommandInBatch): readonly KeyWrite[] {
   const { type, fence, lifetime: expiry } = command
-  // These can only remove data, so their values need not be read.
-  if (type === CommandType.delete || type === CommandType.lease) return []
+  // These add no values, so none need to be read.
+  if (type === CommandType.delete || type === CommandType.lease || type === CommandType.guard) return []
   if (type === CommandType.step)
     return partsOf(readStep(command.value!), command.shard).flatMap(({ footprint }) => footprint.writes)
   if (fence !== undefined && fence.revision !== (machine.read(fence.key)?.revision ?? 0)) return []

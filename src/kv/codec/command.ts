@@ -16,8 +16,8 @@ import { asBuffer } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { WriteLimits } from '../limits.js'
-import { shardOf, shardOfLatin1 } from '../sharding.js'
-import { partsOf, readStep, StepAction } from './commit-step.js'
+import { shardOf, shardOfLatin1, shardOfTag } from '../sharding.js'
+import { partsOf, readFlag, readStep, StepAction } from './commit-step.js'
 import { checkTtl, LeaseAction, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
@@ -41,10 +41,11 @@ export const batchVersion = 2
 /** The offset of the leader's stamp, which occupies the six bytes after the first byte of every entry. */
 const stampAt = 1
 const stampBytes = 6
-export const CommandType = { put: 1, delete: 2, transaction: 3, increment: 4, lease: 5, step: 6 } as const
+export const CommandType = { put: 1, delete: 2, transaction: 3, increment: 4, lease: 5, step: 6, guard: 7 } as const
 export type CommandType = (typeof CommandType)[keyof typeof CommandType]
 const hasKey = (type: number): boolean => type !== CommandType.transaction && type !== CommandType.step
-const typeMask = 0x0f
+const typeMask = 0x07
+const respectsGuardsFlag = 0x08
 const ifVersionFlag = 0x10
 const ifRevisionFlag = 0x20
 const fenceFlag = 0x40
@@ -63,10 +64,11 @@ export interface Command {
   readonly sequence: number
   /**
    * The payload: the value of a put, the amount of an increment (`encodeInteger`), an encoded transaction
-   * (transaction.ts), a lease action (`encodeLeaseAction`), or a commit step (commit-step.ts). It is null for a delete.
+   * (transaction.ts), a lease action (`encodeLeaseAction`), a commit step (commit-step.ts), or the change of an index guard
+   * (`encodeGuardChange`). It is null for a delete.
    */
   readonly value: Uint8Array | null
-  /** The key. It is the lease's id for a lease command, and empty for a transaction or a commit step. */
+  /** The key, the id of a lease, or the prefix of a guard. It is empty for a transaction or a commit step. */
   readonly key: Uint8Array
   readonly shard: number
   readonly ifVersion: number | undefined
@@ -74,6 +76,8 @@ export interface Command {
   readonly fence: CommandFence | undefined
   /** The requested expiry of the key, for a put or for an increment that creates the key. */
   readonly lifetime: WantedLifetime
+  /** Whether index guards refuse its puts. Those of 0.4.0 pass. A commit step says so for each put instead. */
+  readonly respectsGuards?: boolean
 }
 
 /**
@@ -88,6 +92,7 @@ export class CommandInBatch implements Command {
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
+  readonly respectsGuards: boolean
   readonly #batch: Buffer
   readonly #keyAt: number
   readonly #keyEnd: number
@@ -99,10 +104,11 @@ export class CommandInBatch implements Command {
     const head = reader.u8()
     const type = head & typeMask
     const mayExpire = type === CommandType.put || type === CommandType.increment
-    if (type < CommandType.put || type > CommandType.step || (head >= expiryFlag && !mayExpire)) {
+    if (type < CommandType.put || (head >= expiryFlag && !mayExpire)) {
       throw new CorruptionError(`Unknown command ${head}`, 'MALFORMED')
     }
     this.type = type as CommandType
+    this.respectsGuards = (head & respectsGuardsFlag) !== 0
     this.sequence = lowWater + reader.varint()
     this.shard = reader.varint()
     this.#batch = batch
@@ -178,7 +184,8 @@ export function readStamp(reader: Reader): number {
 export function writeCommand(writer: Writer, command: Command, lowWater: number): void {
   const { type, value, ifVersion, ifRevision, fence, lifetime: expiry } = command
   const conditions = (ifVersion === undefined ? 0 : ifVersionFlag) | (ifRevision === undefined ? 0 : ifRevisionFlag)
-  writer.u8(type | conditions | (fence === undefined ? 0 : fenceFlag) | (expiry === undefined ? 0 : expiryFlag))
+  const flags = (fence === undefined ? 0 : fenceFlag) | (expiry === undefined ? 0 : expiryFlag)
+  writer.u8(type | conditions | flags | (command.respectsGuards ? respectsGuardsFlag : 0))
   writer.varint(command.sequence - lowWater).varint(command.shard)
   if (hasKey(type)) writer.bytes(command.key)
   if (value !== null) writer.bytes(value)
@@ -276,6 +283,18 @@ function checkCommand(command: Command, shards: number, limits: WriteLimits): vo
       if (ifVersion !== undefined || ifRevision !== undefined || fence !== undefined)
         throw new CorruptionError('A commit step cannot have `ifVersion`, `ifRevision` or a fence', 'MALFORMED')
       return checkStep(command, shards, limits)
+    case CommandType.guard:
+      if (ifVersion !== undefined || ifRevision !== undefined || fence !== undefined)
+        throw new CorruptionError('The change of a guard cannot have `ifVersion`, `ifRevision` or a fence', 'MALFORMED')
+      if (
+        key.length === 0 ||
+        key.length > limits.maxKeyBytes ||
+        shard >= shards ||
+        (shardOfTag(key, shards) ?? shard) !== shard
+      )
+        throw new CorruptionError(`A guard of ${key.length} bytes is not valid in shard ${shard}`, 'MALFORMED')
+      readGuardChange(value!)
+      return
     default:
       command.type satisfies never
   }
@@ -344,6 +363,19 @@ export function readLeaseAction(value: Uint8Array): { readonly action: LeaseActi
   return { action: action as LeaseAction, ttlMs }
 }
 
+/** Encodes the change of an index guard as the value of a command. `revision` is that of the view's catalog. */
+export function encodeGuardChange(isSet: boolean, revision: number): Uint8Array {
+  return new Writer(10).u8(Number(isSet)).varint(revision).finish()
+}
+
+/** Decodes the change of an index guard. Throws CorruptionError `MALFORMED`. */
+export function readGuardChange(value: Uint8Array): { readonly isSet: boolean; readonly revision: number } {
+  const reader = new Reader(value)
+  const change = { isSet: readFlag(reader), revision: reader.varint() }
+  reader.end()
+  return change
+}
+
 export const CommandStatus = {
   /** The command was applied. */
   ok: 0,
@@ -380,6 +412,8 @@ export const CommandStatus = {
    * since which it has been the owner.
    */
   moved: 12,
+  /** Nothing was written, because a put would bypass an index guard. The body is its prefix, and `revision` is its own. */
+  guarded: 13,
 } as const
 export type CommandStatus = (typeof CommandStatus)[keyof typeof CommandStatus]
 
@@ -414,7 +448,8 @@ export function writeResult(writer: Writer, { status, version, revision, body }:
 export function readResult(reader: Reader): CommandResult {
   const head = reader.u8()
   const status = (head & ~bodyFlag) as CommandStatus
-  if (status > CommandStatus.moved) throw new CorruptionError(`Unknown status ${head} in a command result`, 'MALFORMED')
+  if (status > CommandStatus.guarded)
+    throw new CorruptionError(`Unknown status ${head} in a command result`, 'MALFORMED')
   const version = reader.varint()
   const revision = reader.varint()
   return head & bodyFlag ? { status, version, revision, body: reader.bytes() } : { status, version, revision }

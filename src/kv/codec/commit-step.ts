@@ -103,15 +103,18 @@ export type Step =
   /** Deletes the commit records of transactions whose parts have all been resolved. */
   | { readonly action: typeof StepAction.forget; readonly ids: readonly string[] }
 
-export function encodeStep(step: Step): Uint8Array {
+/** With `respectsGuards`, each put has a `viewLength`. */
+export function encodeStep(step: Step, respectsGuards = false): Uint8Array {
   const writer = new Writer(128).u8(StepMark.none).u8(step.action)
   switch (step.action) {
     case StepAction.prepare:
       writeTicket(writer.latin1(step.id), step.ticket)
-      writeFootprint(writer.varint(step.home).varint(step.generation).varint(step.recoveryDelayMs), step.footprint)
+      writeFootprint(writer.varint(step.home).varint(step.generation).varint(step.recoveryDelayMs), step.footprint, {
+        respectsGuards,
+      })
       break
     case StepAction.commit:
-      writeCommit(writer, step)
+      writeCommit(writer, step, respectsGuards)
       break
     case StepAction.resolve:
       writer.latin1(step.id).u8(step.isCommitted ? 1 : 0)
@@ -127,7 +130,7 @@ export function encodeStep(step: Step): Uint8Array {
 
 const hasFingerprint = ({ footprint }: ShardFootprint) => footprint.reads.some(({ fingerprint }) => fingerprint)
 
-function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep): void {
+function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep, respectsGuards: boolean): void {
   const isPredicted = parts.some(hasFingerprint)
   writeTicket(writer, ticket).u8(
     (prepared ? CommitFlag.prepared : 0) |
@@ -136,7 +139,8 @@ function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: Commi
   )
   if (prepared !== null) writeNumbers(writer.latin1(prepared.id).varint(prepared.generation), prepared.shards)
   writer.varint(parts.length)
-  for (const { shard, footprint } of parts) writeFootprint(writer.varint(shard), footprint, isPredicted)
+  for (const { shard, footprint } of parts)
+    writeFootprint(writer.varint(shard), footprint, { isPredicted, respectsGuards })
   if (scanned === undefined) return
   writer.varint(scanned.group).varint(scanned.ranges.length)
   for (const range of scanned.ranges) writeRange(writer, range).varint(range.index)
@@ -203,21 +207,21 @@ export function partsOf(step: Step, shard: number): readonly ShardFootprint[] {
 }
 
 const WriteKind = { delete: 0, put: 1, putExpiring: 2, putKeepingExpiry: 3 } as const
+/** A flag on the kind of a put: its `viewLength` follows. */
+const viewLengthFlag = 4
 
-export function writeFootprint(writer: Writer, { reads, writes, ranges }: Footprint, isPredicted = false): void {
+export function writeFootprint(
+  writer: Writer,
+  { reads, writes, ranges }: Footprint,
+  { isPredicted = false, respectsGuards = false } = {},
+): void {
   writer.varint(reads.length)
   for (const { name, revision, fingerprint = '' } of reads) {
     writeName(writer, name).varint(revision)
     if (isPredicted) writeName(writer, fingerprint)
   }
   writer.varint(writes.length)
-  for (const { name, value, expiry } of writes) {
-    writeName(writer, name)
-    if (value === null) writer.u8(WriteKind.delete)
-    else if (expiry === undefined) writer.u8(WriteKind.put).bytes(value)
-    else if (expiry === keepExpiry) writer.u8(WriteKind.putKeepingExpiry).bytes(value)
-    else writeExpiry(writer.u8(WriteKind.putExpiring).bytes(value), expiry)
-  }
+  for (const write of writes) writeWrite(writeName(writer, write.name), write, respectsGuards)
   writer.varint(ranges.length)
   for (const range of ranges) writeRange(writer, range)
 }
@@ -234,13 +238,26 @@ export function readFootprint(reader: Reader, isPredicted = false): Footprint {
   return { reads, writes, ranges: readRanges(reader, () => readRange(reader)) }
 }
 
+function writeWrite(writer: Writer, { value, expiry, viewLength = 0 }: KeyWrite, respectsGuards: boolean): void {
+  if (value === null) return void writer.u8(WriteKind.delete)
+  const kind =
+    expiry === undefined ? WriteKind.put : expiry === keepExpiry ? WriteKind.putKeepingExpiry : WriteKind.putExpiring
+  if (respectsGuards) writer.u8(kind | viewLengthFlag).varint(viewLength)
+  else writer.u8(kind)
+  writer.bytes(value)
+  if (expiry !== undefined && expiry !== keepExpiry) writeExpiry(writer, expiry)
+}
+
 function readWrite(reader: Reader): KeyWrite {
   const name = readName(reader)
-  const kind = reader.u8()
-  if (kind > WriteKind.putKeepingExpiry) throw malformed(`Unknown write ${kind} in a transaction`)
+  const head = reader.u8()
+  const kind = head > viewLengthFlag ? head - viewLengthFlag : head
+  if (kind > WriteKind.putKeepingExpiry) throw malformed(`Unknown write ${head} in a transaction`)
+  const viewLength = kind === head ? undefined : reader.varint()
   const value = kind === WriteKind.delete ? null : reader.bytes()
-  if (kind === WriteKind.putExpiring) return { name, value, expiry: readExpiry(reader) }
-  return { name, value, expiry: kind === WriteKind.putKeepingExpiry ? keepExpiry : undefined }
+  const expiry =
+    kind === WriteKind.putExpiring ? readExpiry(reader) : kind === WriteKind.putKeepingExpiry ? keepExpiry : undefined
+  return viewLength === undefined ? { name, value, expiry } : { name, value, expiry, viewLength }
 }
 
 /** An empty upper bound stands for none, because a range that ends there would be empty. */

@@ -4,11 +4,15 @@
  *
  * Format (docs/internals/log-entries.md): u8 6, u48 stamp, 16 bytes backup id, u8 action. For `begin` and `end` there
  * follow varint revision, varint count, and a varint per shard. For `put` there follow varint count, and per key a
- * varint shard and the saved entry.
+ * varint shard and the saved entry. For `guard` there follow varint count, and per index guard a varint shard, its
+ * prefix and varint revision.
  */
+
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
+import type { IndexGuard } from '../index-guards.js'
 import { readStamp } from './command.js'
+import { readList, writeName } from './commit-step.js'
 import { minSavedEntryBytes, readSavedEntry, type SavedEntry, writeSavedEntry } from './saved-entry.js'
 
 /** The first byte of this kind of entry. A batch of commands has its version in that position. */
@@ -16,7 +20,7 @@ const restoreEntryType = 6
 export const backupIdBytes = 16
 const actionAt = 7 + backupIdBytes
 
-export const RestoreAction = { begin: 1, put: 2, end: 3 } as const
+export const RestoreAction = { begin: 1, put: 2, end: 3, guard: 4 } as const
 export type RestoreAction = (typeof RestoreAction)[keyof typeof RestoreAction]
 
 export interface ShardEntry {
@@ -24,7 +28,12 @@ export interface ShardEntry {
   readonly entry: SavedEntry
 }
 
-/** A step of a restore. `begin` and `end` apply to all shards of the group, and `put` loads some keys. */
+/** An index guard, and a shard of the group that can hold keys of its view. */
+export interface ShardGuard extends IndexGuard {
+  readonly shard: number
+}
+
+/** A step of a restore. `begin` and `end` apply to all shards of the group, and the others load some keys or guards. */
 export type RestoreStep =
   | {
       readonly action: typeof RestoreAction.begin | typeof RestoreAction.end
@@ -33,6 +42,7 @@ export type RestoreStep =
       readonly shards: readonly number[]
     }
   | { readonly action: typeof RestoreAction.put; readonly entries: readonly ShardEntry[] }
+  | { readonly action: typeof RestoreAction.guard; readonly entries: readonly ShardGuard[] }
 
 export type RestoreEntry = RestoreStep & { readonly stampMs: number; readonly id: Uint8Array }
 
@@ -51,6 +61,9 @@ export function encodeRestoreEntry(id: Uint8Array, step: RestoreStep): Uint8Arra
   if (step.action === RestoreAction.put) {
     writer.varint(step.entries.length)
     for (const { shard, entry } of step.entries) writeSavedEntry(writer.varint(shard), entry)
+  } else if (step.action === RestoreAction.guard) {
+    writer.varint(step.entries.length)
+    for (const { shard, prefix, revision } of step.entries) writeName(writer.varint(shard), prefix).varint(revision)
   } else {
     writer.varint(step.revision).varint(step.shards.length)
     for (const shard of step.shards) writer.varint(shard)
@@ -75,6 +88,10 @@ function readStep(reader: Reader): RestoreStep {
     for (let left = reader.count(1 + minSavedEntryBytes); left > 0; left--)
       entries.push({ shard: reader.varint(), entry: readSavedEntry(reader) })
     return { action, entries }
+  }
+  if (action === RestoreAction.guard) {
+    const readGuard = () => ({ shard: reader.varint(), prefix: reader.latin1(), revision: reader.varint() })
+    return { action, entries: readList(reader, 4, readGuard) }
   }
   if (action !== RestoreAction.begin && action !== RestoreAction.end)
     throw new CorruptionError(`Unknown restore action ${action}`, 'MALFORMED')

@@ -200,6 +200,17 @@ export class BufferedTransaction implements Transaction {
     return this.#writes.get(name)
   }
 
+  /** Records that the attempt's write of a key maintains the indexes of the view whose prefix has this length. */
+  markIndexed(write: BufferedWrite, viewLength: number): void {
+    this.#writes.set(write.name, { ...write, viewLength })
+  }
+
+  /** Ends the run, because the store has changed a key that it has read. The function then runs again. */
+  restart(name: string): never {
+    this.conflict = { name }
+    throw conflictError()
+  }
+
   /** Reports the name of each write: those so far at once, and later ones as they are made. */
   observeWrites(observer: (name: string) => void): void {
     for (const name of this.#writes.keys()) observer(name)

@@ -2,19 +2,17 @@
  * Remembers the last catalog of each view that a store has read. The cache belongs to the store, because applications
  * often create a new view for each request.
  *
- * Invariant: the cached catalog only says which keys to read, and the erased indexes only add checks. Forgetting either
- * makes no stored index wrong.
+ * Invariant: the cached catalog only says which keys to read. Forgetting it makes no stored index wrong.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import type { KeyValue } from '../kv.js'
-import { type Catalog, descendsFrom, emptyCatalog, isEnforced, parseCatalog } from './catalog.js'
+import { type Catalog, parseCatalog } from './catalog.js'
 
+/** Both are undefined if the view had no catalog. */
 export interface CachedCatalog {
   readonly text: string | undefined
   readonly catalog: Catalog | undefined
-  /** The names of the enforced indexes that have vanished with an earlier catalog, although nobody dropped them. */
-  readonly erased: readonly string[]
 }
 
 const caches = new WeakMap<object, Map<string, CachedCatalog>>()
@@ -30,16 +28,11 @@ export function cacheCatalog(
 ): Catalog | undefined {
   const before = cachedCatalogOf(store, root)
   const text = entry && toLatin1(entry.value)
-  if (before?.text === text) return before?.catalog
+  if (before !== undefined && before.text === text) return before.catalog
   const catalog = parseCatalog(entry)
   const cache = getOrCreate(caches, store, () => new Map<string, CachedCatalog>())
   cache.delete(root)
-  cache.set(root, { text, catalog, erased: before === undefined ? [] : erasedSince(before, catalog ?? emptyCatalog) })
+  cache.set(root, { text, catalog })
   if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)
   return catalog
-}
-
-function erasedSince({ catalog: earlier = emptyCatalog, erased }: CachedCatalog, catalog: Catalog): string[] {
-  const lost = descendsFrom(catalog, earlier) ? [] : earlier.indexes.filter(isEnforced).map(({ name }) => name)
-  return [...erased, ...lost].filter((name) => !catalog.indexes.some((record) => record.name === name))
 }

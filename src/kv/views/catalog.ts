@@ -28,10 +28,14 @@ export interface IndexRecord extends IndexKind {
   readonly nonce?: string | undefined
   /** An index is live unless it is `dropping`. Lookups need it to be `ready`. */
   readonly state: 'building' | 'ready' | 'dropping'
-  /** A first write has created it, and no build has confirmed it. It refuses no writer. */
+  /** Whether the view's guard has been set since the index became live (guards.ts). */
+  readonly isGuarded?: true | undefined
+  /** Identifies the function with which it was last built or verified. Records of 0.4.0 have none. */
+  readonly digest?: string | undefined
+  /** The functions that have been found to disagree with it. A process that has one of them cannot use it. */
+  readonly refusedDigests?: readonly string[] | undefined
+  /** A process of 0.4.0 that lacks such an index makes it fail, where it would otherwise be refused. */
   readonly isProvisional?: true | undefined
-  /** It was ready until an import or a `kv.clear`, so the application relies on it although it is incomplete. */
-  readonly wasReady?: true | undefined
   /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */
   readonly failure?: string | undefined
   /** How often it has failed. */
@@ -63,17 +67,14 @@ export function parseCatalog(entry: Pick<KeyValue, 'key' | 'value'> | undefined)
 
 export const isLive = ({ state }: IndexRecord): boolean => state !== 'dropping'
 
-/** Whether an index refuses the writers that do not declare it, until it is dropped. */
-export const isRequired = ({ state, isProvisional }: IndexRecord): boolean => state === 'ready' && !isProvisional
-
-/** Whether an index has been complete, and has not been dropped since. It must then go on refusing all duplicates. */
-export const isEnforced = (record: IndexRecord): boolean =>
-  isCurrent(record) && (record.state === 'ready' || record.isProvisional === true || record.wasReady === true)
-
 const isCurrent = (record: IndexRecord): boolean => isLive(record) || record.failure !== undefined
 
 export const isSameKind = (one: IndexKind, other: IndexKind): boolean =>
   one.name === other.name && one.isUnique === other.isUnique && one.isMulti === other.isMulti
+
+export function describeIndex(view: string, { name, isUnique }: IndexKind): string {
+  return `${isUnique ? 'unique ' : ''}index ${JSON.stringify(name)} of the view ${JSON.stringify(view)}`
+}
 
 export const isSameRecord = (one: IndexRecord, other: IndexRecord): boolean =>
   one.id === other.id && one.nonce === other.nonce
@@ -83,12 +84,6 @@ export function currentRecords({ indexes }: Catalog): IndexRecord[] {
   return indexes.filter(
     (record) => isCurrent(record) && indexes.findLast(({ name }) => name === record.name) === record,
   )
-}
-
-/** Whether a catalog can be a later state of another one, as opposed to a new catalog after a `kv.clear`. */
-export function descendsFrom({ lastId, indexes }: Catalog, earlier: Catalog): boolean {
-  const isKnown = (record: IndexRecord) => earlier.indexes.some((each) => isSameRecord(each, record))
-  return lastId >= earlier.lastId && indexes.every((record) => record.id > earlier.lastId || isKnown(record))
 }
 
 export function withRecords(
@@ -116,10 +111,7 @@ export function withFields(catalog: Catalog, records: readonly IndexRecord[], fi
 }
 
 /** The status page shows `failure`, so it must contain no key or value. */
-export const failureFields = (failure: string, failures: number) =>
-  ({ state: 'dropping', failure, failures, resetId: `failure ${failures}` }) as const
-
 export function withFailure(catalog: Catalog, records: readonly IndexRecord[], failure: string): Catalog {
   const failures = Math.max(0, ...records.map((record) => record.failures ?? 0)) + 1
-  return withFields(catalog, records, failureFields(failure, failures))
+  return withFields(catalog, records, { state: 'dropping', failure, failures, resetId: `failure ${failures}` })
 }

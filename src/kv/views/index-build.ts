@@ -1,15 +1,17 @@
 /**
- * Builds and repairs indexes while writes go on. A call can be interrupted and repeated, and several processes can make
+ * Builds, verifies and repairs indexes while writes go on. A call can be interrupted and repeated, and several processes can make
  * it at once.
  *
  * Invariants:
- * 1. An index is in the catalog before its build lists the keys, so every key is indexed by the build or by its writer.
+ * 1. An index is in the catalog, and its view is guarded, before its build lists the keys. Every key is therefore indexed
+ *    by the build or by its writer.
  * 2. A build writes an entry only in a transaction that has read the current value, and the catalog with the index.
- * 3. A build refuses writers only through its progress keys, which expire. It makes indexes required only as it ends.
- * 4. No index becomes required before a build has visited every value. A provisional one may have been bypassed.
+ * 3. A build refuses writers only through its progress keys, which expire. It makes indexes ready only as it ends.
+ * 4. A function becomes that of an index only after it has been applied to every value. One that finds an entry missing
+ *    is refused, unless a repair builds the index again. The earlier function is then refused instead.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { QuorateError } from '../../base/errors.js'
+import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { KeyValue, WaitOptions } from '../kv.js'
@@ -20,17 +22,17 @@ import {
   currentRecords,
   emptyCatalog,
   type IndexRecord,
-  isEnforced,
   isLive,
-  isRequired,
   isSameRecord,
   withFailure,
   withFields,
   withRecords,
 } from './catalog.js'
 import { chunksOf, keysPerDelete, runStep, type Step } from './chunks.js'
+import { guardView, liftGuard, needsGuard } from './guards.js'
+import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-entries.js'
+import { digestOf } from './index-function.js'
 import { listedName, progressKeyOf, ttlMarginMs } from './index-layout.js'
-import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
 import type { IndexSet, MaintainedIndex } from './index-set.js'
 import { ListedValues } from './listed-values.js'
 import { changeCatalog, deleteLeftovers, dropIndexes } from './stored-indexes.js'
@@ -45,14 +47,17 @@ const progressIntervalMs = 1000
 const failureOptions = { timeoutMs: 2000 }
 /** A build starts again if another process has marked an index as failed, which says nothing about this process. */
 const maxRuns = 3
+const maxRefusedDigests = 8
 
 export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: BuildIndexesOptions): Promise<void> {
   for (let runs = 1; ; runs++) {
     const build = new IndexBuild(set, repair, wait)
     try {
       return await build.run()
-    } catch (error) {
-      if (build.hasFailedElsewhere && runs < maxRuns) continue
+    } catch (cause) {
+      if (cause instanceof FunctionChange) await build.refuseFunction(cause.index)
+      if (cause instanceof FunctionChange ? repair : build.hasFailedElsewhere && runs < maxRuns) continue
+      const error = cause instanceof FunctionChange ? cause.refusal : cause
       await build.recordFailure(error)
       throw error
     }
@@ -64,7 +69,7 @@ class IndexBuild {
   readonly #set: IndexSet
   readonly #isRepair: boolean
   readonly #wait: WaitOptions
-  /** The indexes to build, repair or confirm, as they were at the start. */
+  /** The indexes to build, repair or verify, as they were at the start. */
   #indexes: readonly MaintainedIndex[] = []
   #runtime!: Runtime
   #visitedKeys = 0
@@ -77,15 +82,16 @@ class IndexBuild {
   }
 
   async run(): Promise<void> {
-    await this.#changeCatalog((catalog, tx) => {
+    const { kv, root } = this.#set
+    const catalog = await this.#changeCatalog((catalog, tx) => {
       this.#runtime = (tx as BufferedTransaction).runtime
       const registered = this.#register(catalog)
       return this.#reportProgress(registered, tx)
     })
-    if (this.#indexes.length === 0) return
     this.#reportLater()
     try {
-      await this.#build()
+      if (needsGuard(kv, catalog)) await this.#unlessReadOnly(guardView(kv, root, this.#wait))
+      if (this.#indexes.length > 0) await this.#build()
     } finally {
       this.#cancelReport!()
     }
@@ -105,15 +111,34 @@ class IndexBuild {
     const allKeys = kv.keys({ ...this.#wait, prefix: format.prefix })
     await this.#visit(allKeys, keysPerStep, (tx, keys) => this.#addMissing(tx, keys))
     for (const index of this.#indexes) if (this.#mayHaveLeftovers(index)) await this.#deleteLeftovers(index)
-    const catalog = await this.#markReady()
-    await this.#dropReplaced(catalog)
+    await this.#unlessReadOnly(this.#markReady().then((catalog) => this.#dropReplaced(catalog)))
+  }
+
+  /** A read-only client may verify its functions, although it cannot record that. */
+  async #unlessReadOnly(work: Promise<unknown>): Promise<void> {
+    await work.catch((error: unknown) => {
+      const isOnlyVerifying = !this.#isRepair && this.#indexes.every(({ state }) => state === 'ready')
+      if (!(isOnlyVerifying && error instanceof RefusedError && error.code === 'NOT_ALLOWED')) throw error
+    })
   }
 
   #markReady(): Promise<Catalog> {
     return this.#changeCatalog((catalog, tx) => {
       for (const record of this.#checkedRecords(catalog)) tx.delete(progressKeyOf(this.#set.root, record))
-      return withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined, wasReady: undefined })
+      const ready = withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
+      return withDigests(ready, this.#indexes, (own, { refusedDigests }) => ({
+        digest: own,
+        refusedDigests: without(refusedDigests, own),
+      }))
     })
+  }
+
+  /** Makes every process that has this view's function refuse to use an index. */
+  refuseFunction(index: MaintainedIndex): Promise<void> {
+    const refuse = (own: string, { refusedDigests }: IndexRecord) => ({
+      refusedDigests: including(refusedDigests, own),
+    })
+    return this.#unlessReadOnly(this.#changeCatalog((catalog) => withDigests(catalog, [index], refuse)))
   }
 
   /** Deletes what is left of earlier indexes with the same names. */
@@ -122,37 +147,52 @@ class IndexBuild {
     if (indexes.some(isReplaced)) await dropIndexes(this.#set.kv, this.#set.root, isReplaced, this.#wait)
   }
 
-  /** Lets the writers that lack the unfinished indexes write again. If this fails too, the progress keys expire. */
+  /**
+   * Lets the writers that lack the unfinished indexes write again. If this fails too, the progress keys expire. An index
+   * that turns out to have a duplicate is unfinished too.
+   */
   async recordFailure(error: unknown): Promise<void> {
-    if (!this.#indexes.some(({ state }) => state === 'building')) return
+    const { kv, root } = this.#set
+    const violated = error instanceof UniqueIndexError ? error.index : undefined
+    const unfinished = this.#indexes.filter(({ state, name }) => state === 'building' || name === violated)
+    if (unfinished.length === 0) return
     const failure = error instanceof QuorateError ? `its build failed with ${error.code}` : 'its build was aborted'
     const isOwn = (record: IndexRecord) =>
-      record.state === 'building' &&
-      this.#indexes.some((index) => isSameRecord(index, record) && index.resetId === record.resetId)
+      unfinished.some(
+        (index) => isSameRecord(index, record) && index.resetId === record.resetId && index.state === record.state,
+      )
     await this.#changeCatalog((catalog, tx) => {
       const failed = catalog.indexes.filter(isOwn)
-      for (const record of failed) tx.delete(progressKeyOf(this.#set.root, record))
+      for (const record of failed) tx.delete(progressKeyOf(root, record))
       return withFailure(catalog, failed, failure)
-    }, failureOptions).catch(() => {})
+    }, failureOptions)
+      .then(() => liftGuard(kv, root, failureOptions))
+      .catch(() => {})
   }
 
   #changeCatalog(change: (catalog: Catalog, tx: Transaction) => Catalog, wait = this.#wait): Promise<Catalog> {
     return changeCatalog(this.#set.kv, this.#set.root, wait, change)
   }
 
-  /** Revives the declared indexes that have failed, and adds those that the catalog lacks. */
+  /** Revives the declared indexes that have failed, adds those that the catalog lacks, and begins a repair. */
   #register(catalog: Catalog): Catalog {
     const set = this.#set
     const existing = set.indexesIn(catalog)
     const missing = set.declared.filter(({ name }) => !existing.some((index) => index.name === name))
     const undeclared = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
     for (const record of undeclared)
-      if (isRequired(record) || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
-    const failed = existing.filter((index) => !isLive(index))
-    const revived = withFields(catalog, failed, { state: 'building', failure: undefined })
-    const registered = withRecords(revived, missing, { state: 'building' }, this.#runtime)
-    this.#indexes = set.indexesIn(registered).filter((index) => this.#isRepair || !isRequired(index))
-    return registered
+      if (record.state === 'ready' || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
+    const refused = existing.filter(({ isRefused }) => isRefused)
+    const contested = refused.find(({ state }) => state === 'building')
+    if (contested !== undefined && !this.#isRepair) throw set.changedError(contested)
+    const rebuilt = [...existing.filter((index) => !isLive(index)), ...(this.#isRepair ? refused : [])]
+    let next = withRecords(withRebuilt(catalog, rebuilt), missing, { state: 'building' }, this.#runtime)
+    // A recovery may have lost the guard.
+    if (this.#isRepair) next = withFields(next, existing, { isGuarded: undefined })
+    const isVerified = (index: MaintainedIndex) =>
+      index.state === 'ready' && index.digest === digestOf(index) && !index.isRefused
+    this.#indexes = set.indexesIn(next).filter((index) => this.#isRepair || !isVerified(index))
+    return next
   }
 
   #reportProgress(catalog: Catalog, tx: Transaction): Catalog {
@@ -207,25 +247,81 @@ class IndexBuild {
     const entries = this.#indexes.flatMap((index) =>
       values.flatMap(({ key, value }) => {
         const name = toLatin1(key)
-        if (!this.#isRepair && isEnforced(index) && set.isCounter(index, name, value)) return []
+        // Another release may have indexed a value that this one cannot read.
+        const mayBeForeign = index.state === 'ready' && !this.#isRepair
+        if (mayBeForeign && set.knownPositionsOf(index, name, value) === undefined) return []
         return entriesFor(tx, set, index, name, set.positionsToStore(index, name, value))
       }),
     )
-    const areRight = await Promise.all(entries.map((entry) => this.#isRight(tx, entry)))
+    const listed = await Promise.all(entries.map((entry) => readListedName(tx, entry)))
+    const change = entries.find(({ index, name }, at) => listed[at] !== name && hasOtherFunction(index))
+    if (change !== undefined) throw new FunctionChange(set, change)
+    const areRight = await Promise.all(
+      entries.map(async (entry, at) => listed[at] === entry.name && this.#outlivesValue(entry)),
+    )
     // The value may have a lease, which only its holder can use, so these entries are permanent.
     for (const [at, entry] of entries.entries()) if (!areRight[at]) await addEntry(tx, set, entry, noOptions)
   }
 
-  /** Whether an entry exists and outlives its value. A change of either expiry is a write, and so a conflict. */
-  async #isRight(tx: BufferedTransaction, entry: IndexEntry): Promise<boolean> {
-    if ((await readListedName(tx, entry)) !== entry.name) return false
+  /** A change of either expiry is a write, and so a conflict. */
+  async #outlivesValue(entry: IndexEntry): Promise<boolean> {
     if (!this.#mayHaveLeftovers(entry.index)) return true
     const ttlOf = async (key: Uint8Array) => (await this.#set.kv.ttlMs(key, this.#wait)) ?? 0
     const ttlMs = await ttlOf(keyOfEntry(entry))
     return ttlMs === Number.POSITIVE_INFINITY || ttlMs > (await ttlOf(fromLatin1(entry.name))) + ttlMarginMs / 2
   }
 
-  #mayHaveLeftovers({ resetId, isProvisional }: IndexRecord): boolean {
-    return this.#isRepair || resetId !== undefined || isProvisional === true
+  #mayHaveLeftovers({ resetId, state }: IndexRecord): boolean {
+    return this.#isRepair || (state !== 'ready' && resetId !== undefined)
   }
+}
+
+/** Ends a build whose function has missed an entry that the function of the built index would have written. */
+class FunctionChange extends Error {
+  readonly index: MaintainedIndex
+  readonly refusal: RefusedError
+
+  constructor(set: IndexSet, { index, name }: IndexEntry) {
+    super()
+    this.index = index
+    this.refusal = set.changedError(index, `, for example for the key ${set.format.describeKey(fromLatin1(name))}`)
+  }
+}
+
+/** An index of 0.4.0 does not name its function, so the first one is taken to be its own. */
+const hasOtherFunction = (index: MaintainedIndex): boolean =>
+  index.state === 'ready' && index.digest !== undefined && index.digest !== digestOf(index)
+
+/** Changes the records of indexes. `fieldsOf` receives the digest of this view's function. */
+function withDigests(
+  catalog: Catalog,
+  indexes: readonly MaintainedIndex[],
+  fieldsOf: (own: string, record: IndexRecord) => Partial<IndexRecord>,
+): Catalog {
+  const change = (record: IndexRecord) => {
+    const index = indexes.find((each) => isSameRecord(each, record))
+    return index === undefined ? record : { ...record, ...fieldsOf(digestOf(index), record) }
+  }
+  return { ...catalog, indexes: catalog.indexes.map(change) }
+}
+
+/** Begins the builds of indexes that have failed, or that were built with another function. */
+function withRebuilt(catalog: Catalog, indexes: readonly MaintainedIndex[]): Catalog {
+  const failed = withFailure(catalog, indexes.filter(isLive), 'its function has changed')
+  return withDigests(failed, indexes, (own, { digest, refusedDigests }) => ({
+    state: 'building',
+    failure: undefined,
+    isGuarded: undefined,
+    digest: own,
+    refusedDigests: refusedDigests?.includes(own) ? without(including(refusedDigests, digest), own) : refusedDigests,
+  }))
+}
+
+function without(digests: readonly string[] = [], digest?: string): string[] | undefined {
+  const others = digests.filter((each) => each !== digest)
+  return others.length === 0 ? undefined : others
+}
+
+function including(digests: readonly string[] | undefined, digest: string | undefined): readonly string[] | undefined {
+  return digest === undefined ? digests : [digest, ...(without(digests, digest) ?? [])].slice(0, maxRefusedDigests)
 }

@@ -4,8 +4,11 @@
  * Invariant: a function whose `length` is 1 gets only the value. It may have a second parameter with a default, such as
  * a separator, which the key must not replace.
  */
+
+import { createHash } from 'node:crypto'
 import { types } from 'node:util'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import type { IndexKind } from './catalog.js'
 import { encodeParts } from './key-parts.js'
@@ -28,6 +31,14 @@ export interface IndexedValue {
 
 /** The functions that have returned the current time, and have still returned the same a millisecond later. */
 const clockFreeFunctions = new WeakSet<object>()
+
+const digests = new WeakMap<object, string>()
+
+/** Identifies the text of an index's function. What the function calls or captures is not part of it. */
+export function digestOf({ indexKeyOf }: IndexDeclaration): string {
+  const hash = () => createHash('sha256').update(Function.prototype.toString.call(indexKeyOf)).digest('base64url')
+  return getOrCreate(digests, indexKeyOf, () => hash().slice(0, 12))
+}
 
 export const takesKey = ({ indexKeyOf }: IndexDeclaration): boolean => indexKeyOf.length !== 1
 

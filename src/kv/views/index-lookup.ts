@@ -14,14 +14,13 @@ import { waitShape } from '../../base/options/option-kinds.js'
 import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { limitOf } from '../calls/ranges.js'
-import type { KeyValue, ReadOptions, WaitOptions } from '../kv.js'
+import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 import { OpenSnapshot } from '../snapshots/open-snapshot.js'
 import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
 import { checkBoundTypes } from './bound-types.js'
 import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './catalog.js'
 import { chunksOf } from './chunks.js'
-import { findEmptyIndexes, type ValueSource } from './first-write.js'
 import { uniquePositionOf } from './index-function.js'
 import { listedName } from './index-layout.js'
 import type { IndexDeclaration, IndexSet, MaintainedIndex } from './index-set.js'
@@ -35,7 +34,9 @@ type Entry = ViewEntry<unknown, unknown>
 type LookupOptions = ViewScanOptions<unknown> & UnreadableOptions<unknown>
 
 /** The reads of a lookup: those of an attempt, or those of the store with the options of the call. */
-interface Source extends ValueSource {
+interface Source {
+  scan(options: ScanOptions): AsyncIterable<KeyValue>
+  hasStored(prefix: string): Promise<boolean>
   get(key: Uint8Array): Promise<KeyValue | undefined>
 }
 
@@ -88,7 +89,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const set = this.#set
     const catalog = set.cachedCatalog ?? set.parse(await source.get(set.catalogKey))
     const live = this.#indexIn(catalog)
-    if (live?.state !== 'ready') return inconclusive
+    if (live?.state !== 'ready' || live.isRefused) return inconclusive
     const listed = await source.get(fromLatin1(live.base + position))
     const name = listed && listedName(listed)
     const [current, entry] = await Promise.all([
@@ -236,22 +237,21 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return this.#set.indexesIn(catalog).find(({ name }) => name === this.#index.name)
   }
 
-  /** Resolves to undefined if the view has no catalog yet, and nothing to list. Its first write will create the index. */
+  /** Resolves to undefined if the index is not built, but the view is empty. Its first put will build the index. */
   async #readyIndex(source: Source): Promise<MaintainedIndex | undefined> {
     const set = this.#set
-    let catalog = set.parse(await source.get(set.catalogKey))
-    if (catalog === undefined) {
-      if ((await findEmptyIndexes(source, set)).includes(this.#index)) return undefined
-      // The first write may have happened between the two reads.
-      catalog = set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
+    const readCatalog = async () => set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
+    let catalog = await readCatalog()
+    if (this.#indexIn(catalog)?.state !== 'ready') {
+      if (!(await source.hasStored(set.format.prefix))) return undefined
+      // The first put may have happened between the two reads.
+      catalog = await readCatalog()
     }
     const live = this.#indexIn(catalog)
+    if (live?.isRefused) throw set.changedError(live)
     if (live?.state === 'ready') return live
     const record = currentRecords(catalog).find(({ name }) => name === this.#index.name)
-    if (record?.state === 'ready') throw set.mismatchError(record)
-    const state = record === undefined ? 'has not been built, or was dropped' : 'is not completely built'
-    const cause = record?.failure === undefined ? '' : `, because ${record.failure}`
-    throw set.notReadyError(this.#index, `${state}${cause}: call \`buildIndexes()\` on the view, and wait for it`)
+    throw record?.state === 'ready' ? set.mismatchError(record) : set.unbuiltError(this.#index, catalog)
   }
 }
 

@@ -4,41 +4,30 @@
  *
  * Invariants:
  * 1. A value and its entries are committed together, and only if the catalog has not changed in the meantime.
- * 2. An entry is only a hint: it stops counting when the key that it lists is known to lack its position.
- * 3. An entry of a unique index is deleted only for the key that it lists, and replaced only if it no longer counts.
- * 4. A write that lacks a live index is refused, or marks the index as failed in the same commit.
- * 5. A write that takes a key of a unique index rules out a duplicate, or is refused, or warns.
+ * 2. An entry of a unique index is deleted only for the key that it lists.
+ * 3. A write that lacks a live index is refused, or marks the index as failed in the same commit.
+ * 4. A write takes a key of a unique index only if the index is built.
+ * 5. A put passes the guard of its view only after all this.
  */
 
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
+import { toLatin1 } from '../../base/bytes.js'
 import { noOptions } from '../../base/options/options.js'
 import { copyBytes } from '../calls/copies.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
 import { type BufferedWrite, knowsExpiry } from '../transactions/backend.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { type Catalog, emptyCatalog, isEnforced, isLive, isRequired, withFailure } from './catalog.js'
-import { openCatalog, prepareCatalog } from './first-write.js'
-import { describeParts } from './format.js'
-import { findHolders } from './incomplete-indexes.js'
-import { entryTtlMs, listedName, progressKeyOf } from './index-layout.js'
-import type { IndexSet, MaintainedIndex, Positions } from './index-set.js'
-
-/** The entry that lists the key `name` in an index. */
-export interface IndexEntry {
-  readonly index: MaintainedIndex
-  readonly position: string
-  readonly indexKey?: unknown
-  readonly name: string
-}
+import { type Catalog, emptyCatalog, isLive, withFailure } from './catalog.js'
+import { bypassFailure, findRequired } from './guards.js'
+import { addEntry, entriesFor, fits, type IndexEntry, keyOfEntry, readListedName } from './index-entries.js'
+import { entryTtlMs } from './index-layout.js'
+import { prepareFirstWrite, prepareIndexes } from './index-preparation.js'
+import type { IndexSet, MaintainedIndex } from './index-set.js'
 
 /** What the writes of an attempt change in the indexes of one view. */
 interface EntryChanges {
   readonly removed: IndexEntry[]
   readonly added: (readonly [IndexEntry, LifetimeOptions])[]
 }
-
-const mayAcceptDuplicates = 'is not built, so writes can create duplicates: call `buildIndexes()` on the view'
 
 /** The names that each attempt writes through indexed views, with the indexes of the view that did so last. */
 const tracked = new WeakMap<BufferedTransaction, Map<string, IndexSet>>()
@@ -81,33 +70,52 @@ function writesByView(
 }
 
 async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
-  if (!attempt.hasRead(set.root)) await prepareCatalog(set)
-  const [catalog, stored] = await Promise.all([
-    openCatalog(attempt, set),
+  const puts = writes.filter(({ value }) => value !== null)
+  if (puts.length > 0 && !attempt.hasRead(set.root)) await prepareFirstWrite(set)
+  const [entry, stored] = await Promise.all([
+    attempt.peek(set.root),
     Promise.all(writes.map(async ({ name }) => attempt.stored(name))),
     prefetchEntries(attempt, set, writes),
   ])
+  const catalog = set.parse(entry) ?? emptyCatalog
+  if (puts.length > 0) {
+    const preparation = prepareIndexes(set, catalog, !stored.some(Boolean))
+    if (preparation !== undefined && (await preparation)) attempt.restart(set.root)
+  }
   await admitWriter(attempt, set, catalog)
-  warnOfAbsentIndexes(set, catalog, writes)
+  if (puts.length > 0) checkIndexes(set, catalog, writes, stored)
 
   const changes: EntryChanges = { removed: [], added: [] }
-  for (const index of set.indexesIn(catalog)) {
-    const claimed = collectChanges(attempt, set, index, writes, stored, changes)
-    // The entries of an incomplete index cannot rule out a duplicate.
-    if (index.isUnique && index.state !== 'ready' && claimed.length > 0) await checkValues(attempt, set, index, claimed)
-  }
-
+  for (const index of set.indexesIn(catalog)) collectChanges(attempt, set, index, writes, stored, changes)
   await fetchUniqueEntries(attempt, changes)
   for (const entry of changes.removed) {
     const isOwn = !entry.index.isUnique || (await readListedName(attempt, entry)) === entry.name
     if (isOwn) attempt.delete(keyOfEntry(entry))
   }
   for (const [entry, expiry] of changes.added) await addEntry(attempt, set, entry, expiry)
+  for (const put of puts) attempt.markIndexed(put, set.format.encodedPrefix.length)
+}
+
+/** Throws if the view's function for an index is refused, or if a write needs the uniqueness of an unbuilt index. */
+function checkIndexes(
+  set: IndexSet,
+  catalog: Catalog,
+  writes: readonly BufferedWrite[],
+  stored: readonly (KeyValue | undefined)[],
+): void {
+  const refused = set.indexesIn(catalog).find(({ isRefused }) => isRefused)
+  if (refused !== undefined) throw set.changedError(refused)
+  for (const index of set.unbuiltIn(catalog))
+    for (const [at, write] of index.isUnique ? writes.entries() : []) {
+      const before = set.knownPositionsOf(index, write.name, stored[at]?.value)
+      if ([...set.positionsOfWrite(index, write).keys()].some((position) => !before?.has(position)))
+        throw set.unbuiltError(index, catalog, ', so a duplicate cannot be ruled out')
+    }
 }
 
 /**
  * Compares the positions of the written values in one index with those of the `stored` values that they replace, and
- * adds the difference to `changes`. Returns the entries at new positions.
+ * adds the difference to `changes`.
  */
 function collectChanges(
   attempt: BufferedTransaction,
@@ -116,8 +124,7 @@ function collectChanges(
   writes: readonly BufferedWrite[],
   stored: readonly (KeyValue | undefined)[],
   changes: EntryChanges,
-): IndexEntry[] {
-  const claimed: IndexEntry[] = []
+): void {
   for (const [at, write] of writes.entries()) {
     const { name } = write
     // A value that cannot be indexed must not prevent its own replacement. Its entries stay behind.
@@ -127,12 +134,10 @@ function collectChanges(
       if (!after.has(position) && fits(attempt, index, position)) changes.removed.push({ index, position, name })
     for (const entry of entriesFor(attempt, set, index, name, after)) {
       const isNew = !before?.has(entry.position)
-      if (isNew) claimed.push(entry)
       // An entry that stays is written again, because the write replaces the value's expiry.
       if (isNew || knowsExpiry(write)) changes.added.push([entry, entryExpiryOf(write)])
     }
   }
-  return claimed
 }
 
 /** Fetches in one round trip the entries that are then read one by one. */
@@ -159,106 +164,13 @@ export function prefetchEntries(
   return Promise.all(reads)
 }
 
-/** Throws RefusedError `INDEX_MISMATCH` if the view lacks an index that is required, or whose build is running. */
+/** Throws RefusedError `INDEX_MISMATCH` if the view lacks an index that is built, or whose build is running. */
 async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog: Catalog): Promise<void> {
   const lacking = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
   if (lacking.length === 0) return
-  for (const record of lacking)
-    if (isRequired(record) || (record.state === 'building' && (await attempt.get(progressKeyOf(set.root, record)))))
-      throw set.mismatchError(record)
-  const failure = 'a process that does not declare it has written the view'
-  attempt.put(set.catalogKey, JSON.stringify(withFailure(catalog, lacking, failure)))
-}
-
-function warnOfAbsentIndexes(set: IndexSet, catalog: Catalog, writes: readonly BufferedWrite[]): void {
-  const maintained = set.indexesIn(catalog)
-  if (maintained.length === set.declared.length || writes.every(({ value }) => value === null)) return
-  for (const index of set.declared)
-    if (index.isUnique && !maintained.some(({ name }) => name === index.name)) set.warn(index, mayAcceptDuplicates)
-}
-
-/** Checks new keys of an incomplete unique index against the values, if the application relies on it. */
-async function checkValues(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  index: MaintainedIndex,
-  claimed: readonly IndexEntry[],
-): Promise<void> {
-  const holders = isEnforced(index) ? await findHolders(set, index) : null
-  if (holders === null && index.isProvisional)
-    throw set.notReadyError(index, 'is incomplete, and cannot rule out a duplicate: call `buildIndexes()`')
-  if (holders === null) return set.warn(index, mayAcceptDuplicates)
-  set.warn(index, 'is incomplete, so writes read the whole view: call `buildIndexes()` on it')
-  for (const entry of claimed)
-    for (const holder of holders.get(entry.position) ?? []) await checkHolder(attempt, set, entry, holder)
-}
-
-/** Throws UniqueIndexError if another key still has the position of an entry. */
-async function checkHolder(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  entry: IndexEntry,
-  holder: string,
-): Promise<void> {
-  if (holder === entry.name) return
-  // Neither copies the value, so its positions are computed once for all entries.
-  const { value } = attempt.written(holder) ?? (await attempt.stored(holder)) ?? {}
-  if (set.counts(entry.index, entry.position, holder, value)) throw duplicateError(set, entry, fromLatin1(holder))
-}
-
-/** Writes an entry. Throws UniqueIndexError if another key holds its position. */
-export async function addEntry(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  entry: IndexEntry,
-  expiry: LifetimeOptions,
-): Promise<void> {
-  const { index, name } = entry
-  const holder = index.isUnique ? await readListedName(attempt, entry) : undefined
-  if (holder !== undefined) await checkHolder(attempt, set, entry, holder)
-  attempt.put(keyOfEntry(entry), fromLatin1(set.relativeName(name)), expiry)
-}
-
-function duplicateError(set: IndexSet, { index, indexKey, name }: IndexEntry, holder: Uint8Array): UniqueIndexError {
-  const [first, second] = [holder, fromLatin1(name)].map((key) => set.format.describeKey(key))
-  return new UniqueIndexError(
-    `The ${set.describe(index)} has ${describeParts(indexKey)} for the key ${first}, so the key ${second} cannot have it too`,
-    { index: index.name, value: indexKey, holder: set.format.relativeKey(holder) },
-  )
-}
-
-/** Resolves to the name that is listed at the position of an entry, which may be another key's. */
-export async function readListedName(
-  attempt: BufferedTransaction,
-  { index, position }: IndexEntry,
-): Promise<string | undefined> {
-  const found = await attempt.peek(index.base + position)
-  return found && listedName(found)
-}
-
-export function keyOfEntry({ index, position }: IndexEntry): Buffer {
-  return fromLatin1(index.base + position)
-}
-
-/** Returns the entries of a key. Throws InvalidArgumentError `KEY_TOO_LARGE` if the store cannot hold one. */
-export function entriesFor(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  index: MaintainedIndex,
-  name: string,
-  positions: Positions,
-): IndexEntry[] {
-  return [...positions].map(([position, indexKey]) => {
-    if (fits(attempt, index, position)) return { index, position, indexKey, name }
-    throw new InvalidArgumentError(
-      `The entry for the key ${set.format.describeKey(fromLatin1(name))} in the ${set.describe(index)} has ${index.base.length + position.length} bytes, the limit is ${attempt.limits.maxKeyBytes}: index a shorter value, such as a hash`,
-      'KEY_TOO_LARGE',
-    )
-  })
-}
-
-function fits({ limits }: BufferedTransaction, { base }: MaintainedIndex, position: string): boolean {
-  return base.length + position.length <= limits.maxKeyBytes
+  const required = await findRequired(set.root, lacking, (key) => attempt.get(key))
+  if (required !== undefined) throw set.mismatchError(required)
+  attempt.put(set.catalogKey, JSON.stringify(withFailure(catalog, lacking, bypassFailure)))
 }
 
 /** The expiry that an increment keeps is not known, so its entries are permanent. */

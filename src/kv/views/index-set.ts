@@ -11,17 +11,25 @@ import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
 import { warnOnce } from '../../base/warn-once.js'
-import { parseInteger } from '../codec/integer.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import type { KeyWrite } from '../footprint.js'
 import type { KeyValue } from '../kv.js'
 import { indexPrefix } from '../reserved-keys.js'
-import { type Catalog, currentRecords, type IndexKind, type IndexRecord, isSameKind } from './catalog.js'
+import {
+  type Catalog,
+  currentRecords,
+  describeIndex,
+  type IndexKind,
+  type IndexRecord,
+  isLive,
+  isSameKind,
+} from './catalog.js'
 import { cacheCatalog, cachedCatalogOf } from './catalog-cache.js'
 import type { ViewFormat } from './format.js'
 import {
   computePositions,
   confirmPositions,
+  digestOf,
   type IndexDeclaration,
   type IndexedValue,
   type Positions,
@@ -36,6 +44,8 @@ export type { IndexDeclaration, Positions }
 export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   /** The prefix of the names of its entries. A position follows it. */
   readonly base: string
+  /** Whether this view's function has been found to disagree with the entries. */
+  readonly isRefused: boolean
 }
 
 const noPositions: Positions = new Map()
@@ -75,10 +85,13 @@ export class IndexSet {
     return cachedCatalogOf(this.kv, this.root)?.catalog
   }
 
-  /** The declared unique indexes that this process has seen enforced, and that have vanished with their catalog. */
-  get erasedIndexes(): readonly IndexDeclaration[] {
-    const erased = cachedCatalogOf(this.kv, this.root)?.erased
-    return this.declared.filter(({ name, isUnique }) => isUnique && erased?.includes(name))
+  get hasSeenCatalog(): boolean {
+    return cachedCatalogOf(this.kv, this.root) !== undefined
+  }
+
+  /** It is the same for the views of a store that have the same prefix, and declare the same kinds of indexes. */
+  get id(): string {
+    return this.root + JSON.stringify(this.declared)
   }
 
   /** Parses and caches the catalog. If it has not changed, the result is the same object as before. */
@@ -95,8 +108,18 @@ export class IndexSet {
     return getOrCreate(this.#matched, catalog, () =>
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
-        return declared ? { ...declared, ...record, base: baseOf(this.root, record) } : []
+        if (declared === undefined) return []
+        const isRefused = isLive(record) && record.refusedDigests?.includes(digestOf(declared)) === true
+        return { ...declared, ...record, base: baseOf(this.root, record), isRefused }
       }),
+    )
+  }
+
+  /** Returns the declared indexes that are not built. */
+  unbuiltIn(catalog: Catalog): IndexDeclaration[] {
+    const maintained = this.indexesIn(catalog)
+    return this.declared.filter(
+      ({ name }) => !maintained.some((index) => index.name === name && index.state === 'ready'),
     )
   }
 
@@ -154,11 +177,6 @@ export class IndexSet {
     }
   }
 
-  /** Whether a key is a counter beside the records, such as the last id, for which the function is not written. */
-  isCounter(index: IndexDeclaration, name: string, value: Uint8Array): boolean {
-    return parseInteger(value) !== null && this.knownPositionsOf(index, name, value) === undefined
-  }
-
   /** Whether an entry counts. It does unless the value that it lists certainly lacks its position. */
   counts(index: IndexDeclaration, position: string, name: string, value: Uint8Array | null | undefined): boolean {
     return value != null && (this.knownPositionsOf(index, name, value)?.has(position) ?? true)
@@ -174,8 +192,8 @@ export class IndexSet {
     return name.slice(this.format.encodedPrefix.length)
   }
 
-  describe({ name, isUnique }: IndexKind): string {
-    return `${isUnique ? 'unique ' : ''}index ${JSON.stringify(name)} of the view ${JSON.stringify(this.format.prefix)}`
+  describe(index: IndexKind): string {
+    return describeIndex(this.format.prefix, index)
   }
 
   warn(index: IndexKind, problem: string): void {
@@ -187,6 +205,24 @@ export class IndexSet {
     return new RefusedError(
       'INDEX_MISMATCH',
       `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
+    )
+  }
+
+  changedError(index: IndexKind, example = ''): RefusedError {
+    return new RefusedError(
+      'INDEX_MISMATCH',
+      `The function of the ${this.describe(index)} returns other index keys than the one with which it was built${example}: give the index a new name, or call \`buildIndexes({ repair: true })\`, after which the processes with the earlier function are refused`,
+    )
+  }
+
+  /** Returns the error for a call that needs an index which is not built. */
+  unbuiltError(index: IndexKind, catalog: Catalog, consequence = ''): UnavailableError {
+    const record = currentRecords(catalog).find(({ name }) => name === index.name)
+    const state = record === undefined ? 'has not been built, or was dropped' : 'is not completely built'
+    const cause = record?.failure === undefined ? '' : `, because ${record.failure}`
+    return this.notReadyError(
+      index,
+      `${state}${cause}${consequence}: call \`buildIndexes()\` on the view, and wait for it`,
     )
   }
 

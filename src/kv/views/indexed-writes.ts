@@ -53,8 +53,8 @@ import type { Transaction } from '../transaction.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { writeChanges } from '../transactions/run-update.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
-import { prepareCatalog } from './first-write.js'
 import { prefetchEntries, track } from './index-maintenance.js'
+import { prepareFirstWrite } from './index-preparation.js'
 import type { IndexSet } from './index-set.js'
 import { type OrderedWrite, WriteOrder } from './write-order.js'
 
@@ -66,6 +66,13 @@ export type ViewWrites = Pick<
 type ChangeOptions = FenceOptions & LifetimeOptions
 /** It must await `check`, which tests the fence and the conditions, if it writes. */
 type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () => Promise<void>) => Promise<Result>
+
+interface WriteTraits {
+  /** Makes the writes that depend on no read, so that their entries are fetched together with the keys. */
+  readonly writeAhead?: (attempt: BufferedTransaction) => void
+  /** False if the call only deletes, and so has no reason to build the indexes of an empty view. */
+  readonly mayPut?: boolean
+}
 
 type Committed<Result> = readonly [Result, BufferedTransaction]
 
@@ -93,15 +100,16 @@ export class IndexedWrites implements ViewWrites {
       return { version: nextVersion(current) }
     }
     const write = (attempt: BufferedTransaction) => attempt.put(key, content, expiry)
-    return this.#run([key], options, finish, write, leastBytesOf(content))
+    return this.#run([key], options, finish, { writeAhead: write, heldBytes: leastBytesOf(content) })
   }
 
   async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
-    return this.#run([key], checkOptions(kvShapes.write, rawOptions), async (attempt, [current], check) => {
+    const finish: Body<{ deleted: boolean }> = async (attempt, [current], check) => {
       attempt.delete(key)
       await check()
       return { deleted: current !== undefined }
-    })
+    }
+    return this.#run([key], checkOptions(kvShapes.write, rawOptions), finish, { mayPut: false })
   }
 
   async increment(
@@ -133,7 +141,11 @@ export class IndexedWrites implements ViewWrites {
       }
     }
     const bytes = steps.reduce((sum, { key, value }) => sum + key.length + leastBytesOf(value), 0)
-    return this.#run(keys, options, finish, write, bytes)
+    return this.#run(keys, options, finish, {
+      writeAhead: write,
+      heldBytes: bytes,
+      mayPut: steps.some(({ value }) => value !== null),
+    })
   }
 
   async getOrPut(
@@ -236,24 +248,20 @@ export class IndexedWrites implements ViewWrites {
     keys: readonly KeyLike[],
     options: PutOptions,
     body: Body<Result>,
-    writeAhead?: (attempt: BufferedTransaction) => void,
-    heldBytes = 0,
+    { heldBytes = 0, ...traits }: WriteTraits & { readonly heldBytes?: number } = {},
   ): Promise<Result & { readonly revision: number }> {
     const [result, { revision }] = await this.#counted(heldBytes, () =>
-      WriteOrder.of(this.#kv).write(this.#plan(keys, options, body, writeAhead)),
+      WriteOrder.of(this.#kv).write(this.#plan(keys, options, body, traits)),
     )
     return { ...result, revision }
   }
 
-  /**
-   * Returns the transaction of a call whose options have been checked. `writeAhead` makes the writes that depend on no
-   * read, so that their entries are fetched together with the keys.
-   */
+  /** Returns the transaction of a call whose options have been checked. */
   #plan<Result>(
     keys: readonly KeyLike[],
     options: PutOptions,
     body: Body<Result>,
-    writeAhead?: (attempt: BufferedTransaction) => void,
+    { writeAhead, mayPut = true }: WriteTraits = {},
   ): OrderedWrite<Committed<Result>> {
     const { ifVersion, ifRevision } = options
     this.#arguments.checkConditions(options)
@@ -266,7 +274,7 @@ export class IndexedWrites implements ViewWrites {
     const prepare = inOneShard.length === 1 ? undefined : () => this.#checkOneShard(inOneShard, next)
     const run = async (tx: Transaction) => {
       const attempt = BufferedTransaction.of(tx, this.#kv)
-      await prepareCatalog(this.#set)
+      if (mayPut) await prepareFirstWrite(this.#set)
       for (const key of keys) track(attempt, this.#set, key)
       writeAhead?.(attempt)
       const [current] = await this.#fetch(attempt, keys, names, writeAhead !== undefined)

@@ -1,16 +1,19 @@
 /**
- * Lists and deletes the indexes in a store. None of it needs the application's functions, so commands can use it too.
+ * Lists, guards and deletes the indexes in a store. None of it needs the application's functions, so commands can use it too.
  *
  * Invariants:
  * 1. An entry is deleted only in a transaction that has seen that it does not count, or that its index is dropped.
  *    Every call can therefore be interrupted and repeated, and can run beside writes.
  * 2. A catalog is deleted only in a transaction that has found neither values nor entries.
  */
+
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { rangeOf } from '../calls/ranges.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import { textRangeOf } from '../footprint.js'
+import { guardsOf } from '../index-guards.js'
 import type { FenceOptions, KeyValue, KV, ScanOptions, WaitOptions } from '../kv.js'
+import { isCatalogName } from '../reserved-keys.js'
 import { rangesOf } from '../snapshots/source.js'
 import type { Transaction } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
@@ -25,6 +28,7 @@ import {
 } from './catalog.js'
 import { cacheCatalog } from './catalog-cache.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
+import { liftGuard } from './guards.js'
 import { baseOf, entriesOf, listedName, progressKeyOf, viewPrefixOf } from './index-layout.js'
 
 /** An index as operators see it. */
@@ -34,7 +38,7 @@ export interface IndexSummary {
   readonly name: string
   readonly isUnique: boolean
   readonly isMulti: boolean
-  readonly state: 'ready' | 'provisional' | 'building' | 'failed' | 'dropping'
+  readonly state: 'ready' | 'building' | 'failed' | 'dropping'
   /** The number of keys that a running build has visited. */
   readonly visitedKeys: number | null
   readonly failure: string | null
@@ -42,6 +46,8 @@ export interface IndexSummary {
 
 /** A page of this size covers many small views, and wastes little on the entries of a large one. */
 const listPageEntries = 32
+/** The guard of a view without a tag takes a command for each shard. */
+const viewsPerChunk = 8
 
 /** Yields the views that have a catalog or entries, and whose prefixes lie in a range. */
 export async function* listCatalogs(
@@ -76,6 +82,15 @@ function viewOf(name: string): { readonly root: string | undefined; readonly end
   return { root: `${stem}\0`, end: `${stem}\x01` }
 }
 
+/** Guards every view that has a catalog, and changes no key. A guard that is not needed is lifted when a put meets it. */
+export async function guardStoredViews(kv: KV, wait: WaitOptions): Promise<void> {
+  const guard = ({ root, entry }: { readonly root: string; readonly entry: KeyValue | undefined }) =>
+    entry && isCatalogName(root) && guardsOf(kv)!({ prefix: viewPrefixOf(root), revision: entry.revision }, true, wait)
+  await forEachChunk(chunksOf(listCatalogs(kv, { prefix: '' }, wait), viewsPerChunk), (views) =>
+    Promise.all(views.map(guard)),
+  )
+}
+
 /** Yields the indexes of the views whose prefixes start with `prefix`. */
 export async function* listIndexes(kv: KV, prefix: string, wait: WaitOptions): AsyncGenerator<IndexSummary> {
   for await (const { root, entry } of listCatalogs(kv, { prefix }, wait)) {
@@ -96,7 +111,6 @@ function summaryOf(view: string, catalog: Catalog, record: IndexRecord, progress
     return { ...summary, state: 'failed', failure: 'no build is running' }
   // A failed index that another one has replaced only waits to be deleted.
   if (failure && currentRecords(catalog).includes(record)) return { ...summary, state: 'failed', failure }
-  if (state === 'ready' && record.isProvisional) return { ...summary, state: 'provisional' }
   return summary
 }
 
@@ -128,7 +142,9 @@ export async function markDropped(
   const { indexes } = await changeCatalog(kv, root, wait, (catalog) =>
     withFields(catalog, catalog.indexes.filter(isSelected), { state: 'dropping', failure: undefined }),
   )
-  return indexes.filter(isSelected)
+  const dropped = indexes.filter(isSelected)
+  if (dropped.length > 0) await liftGuard(kv, root, wait)
+  return dropped
 }
 
 /** Deletes the selected indexes, and resolves to whether the catalog listed any. */
@@ -166,7 +182,7 @@ export async function deleteLeftovers(
     if (values[at] === undefined || !counts(entry, values[at])) tx.delete(entry.key)
 }
 
-/** Deletes the entries and the catalog of a view that has been cleared. What a later write needs of them stays. */
+/** Deletes the entries, the catalog and the guard of a view that has been cleared. What a later write needs of them stays. */
 export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, options: FenceOptions): Promise<void> {
   const { signal, timeoutMs } = options
   const values = { prefix: fromLatin1(viewPrefixOf(root)), limit: 1 }
@@ -177,9 +193,12 @@ export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, optio
       for (const key of keys) tx.delete(key)
     }),
   )
-  await kv.transaction(async (tx) => {
-    if ((await tx.count(values)) + (await tx.count({ ...entriesOf(root), limit: 1 })) > 0) return
+  const deleted = await kv.transaction(async (tx) => {
+    if ((await tx.count(values)) + (await tx.count({ ...entriesOf(root), limit: 1 })) > 0) return undefined
+    const catalog = await tx.get(fromLatin1(root))
     // The catalog comes first. The other keys expire anyway.
     for await (const key of tx.keys({ prefix: fromLatin1(root), limit: listPageEntries })) tx.delete(key)
+    return catalog
   }, options)
+  if (deleted !== undefined) await liftGuard(kv, root, { signal, timeoutMs }, deleted.revision)
 }

@@ -77,15 +77,15 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
 
   put(key: Key, value: Input, options?: LifetimeOptions): void {
     const own = this.#keyToWrite(key)
-    const { bytes, checkUpdate, isConverted = false } = this.#format.prepare(value)
-    if (checkUpdate !== undefined) this.#checkIfRead(toLatin1(toBytes(own)), checkUpdate, isConverted)
+    const { bytes, checkUpdate } = this.#format.prepare(value)
+    if (checkUpdate !== undefined) this.#checkIfRead(toLatin1(toBytes(own)), checkUpdate)
     this.#attempt.put(own, bytes, options)
   }
 
   /** A put of a key that the function may have read is an update. If the check fails, so does the transaction. */
-  #checkIfRead(name: string, check: UpdateCheck, isConverted: boolean): void {
+  #checkIfRead(name: string, check: UpdateCheck): void {
     const attempt = this.#attempt
-    if (attempt.hasRead(name) || attempt.written(name) || (isConverted && scanning.has(attempt)))
+    if (attempt.hasRead(name) || attempt.written(name) || scanning.has(attempt))
       attempt.include(attempt.peek(name).then((current) => check(current?.value))).catch(() => {})
   }
 

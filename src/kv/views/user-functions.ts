@@ -1,7 +1,7 @@
 /** Checks for the functions that a view needs to be synchronous and repeatable: schemas, codecs and index functions. */
 import { types } from 'node:util'
-import { formatDateMs, parseDateMs, systemRuntime } from '../../base/runtime.js'
-import { leavesOf, mapLeaves } from './value-contents.js'
+import { parseDateMs, systemRuntime } from '../../base/runtime.js'
+import { leavesOf } from './value-contents.js'
 
 const recentMs = 2000
 const maxSeconds = 1e11
@@ -14,25 +14,10 @@ export function synchronous<Result>(result: Result | PromiseLike<unknown>, subje
   throw new TypeError(`${subject} is asynchronous, but a view needs its result at once`)
 }
 
-/** Whether a function certainly cannot see its arguments. A `length` of 0 would also match a wrapper. */
-export const ignoresArguments = (run: object): boolean =>
-  /^(async)?\s*\(\s*\)\s*=>/.test(Function.prototype.toString.call(run))
-
 /** Whether a value contains the current time: as a date, in ISO 8601 format, or in Unix seconds or milliseconds. */
 export function containsCurrentTime(value: unknown): boolean {
   const nowMs = systemRuntime.wallClockMs()
   return leavesOf(value).some(([, leaf]) => isRecent(leaf, nowMs))
-}
-
-/** Returns a copy in which each current time is a minute earlier. */
-export function withEarlierTimes(value: unknown): unknown {
-  const nowMs = systemRuntime.wallClockMs()
-  return mapLeaves(value, (leaf) => {
-    if (!isRecent(leaf, nowMs)) return leaf
-    const earlierMs = timeMsOf(leaf) - 60_000
-    if (typeof leaf === 'number') return leaf < maxSeconds ? earlierMs / 1000 : earlierMs
-    return formatDateMs(earlierMs)
-  })
 }
 
 const isRecent = (leaf: unknown, nowMs: number): boolean => Math.abs(timeMsOf(leaf) - nowMs) < recentMs

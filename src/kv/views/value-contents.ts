@@ -8,44 +8,68 @@
 import { types } from 'node:util'
 import { jsonFormOf } from '../../base/values/value-check.js'
 
-export type Fields = Record<string, unknown>
+type Fields = Record<string, unknown>
 
 const isObject = (value: unknown): value is Fields => typeof value === 'object' && value !== null
 const typeOf = (value: unknown): string => Object.prototype.toString.call(value).slice(8, -1)
 const classOf = (value: object): unknown => (isPlainObject(value) ? 'Object' : value.constructor?.name)
 
-export function isPlainObject(value: unknown): boolean {
+function isPlainObject(value: unknown): boolean {
   if (!isObject(value)) return false
   const prototype = Object.getPrototypeOf(value)
   return prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
 /** Returns an own property, an item of an array or an entry of a map. */
-export function fieldOf(value: unknown, name: string): unknown {
+function fieldOf(value: unknown, name: string): unknown {
   if (!isObject(value)) return undefined
   if (Object.hasOwn(value, name)) return value[name]
   return types.isMap(value) ? value.get(name) : undefined
 }
 
 /** Appends a property's name to a path. All items of an array have the same path, as in `value.items[].price`. */
-export const pathOf = (parent: string, holder: unknown, name: string): string =>
+const pathOf = (parent: string, holder: unknown, name: string): string =>
   Array.isArray(holder) || types.isSet(holder) ? `${parent}[]` : `${parent}.${name}`
 
-export function isSame(one: unknown, other: unknown, compared = new Map<object, object>()): boolean {
-  if (one === other || Object.is(one, other)) return true
-  if (!isObject(one) || !isObject(other)) return typeof one === 'function' && typeof other === 'function'
-  if (compared.get(one) === other) return true
+/** Returns the path of a part in which two values differ, or undefined if they are the same. */
+export function findDifference(
+  one: unknown,
+  other: unknown,
+  path = 'value',
+  compared = new Map<object, object>(),
+): string | undefined {
+  if (one === other || Object.is(one, other)) return undefined
+  if (!isObject(one) || !isObject(other))
+    return typeof one === 'function' && typeof other === 'function' ? undefined : path
+  if (compared.get(one) === other) return undefined
   compared.set(one, other)
   if (Array.isArray(one)) {
-    if (!Array.isArray(other) || one.length !== other.length) return false
+    if (!Array.isArray(other) || one.length !== other.length) return path
   } else if (!isPlainObject(one) || !isPlainObject(other)) {
-    if (types.isUint8Array(one) && types.isUint8Array(other)) return Buffer.compare(one, other) === 0
-    if (classOf(one) !== classOf(other) || !isSame(internalsOf(one), internalsOf(other), compared)) return false
+    if (types.isUint8Array(one) && types.isUint8Array(other)) return Buffer.compare(one, other) === 0 ? undefined : path
+    if (classOf(one) !== classOf(other) || findDifference(internalsOf(one), internalsOf(other), path, compared))
+      return path
   }
-  return (
-    Object.keys(one).every((name) => isSame(one[name], fieldOf(other, name), compared)) &&
-    Object.keys(other).every((name) => Object.hasOwn(one, name) || other[name] === undefined)
-  )
+  for (const name of Object.keys(one)) {
+    const [own, others] = [one[name], fieldOf(other, name)]
+    const found = own === others ? undefined : findDifference(own, others, pathOf(path, one, name), compared)
+    if (found !== undefined) return found
+  }
+  const added = Object.keys(other).find((name) => !Object.hasOwn(one, name) && other[name] !== undefined)
+  return added === undefined ? undefined : pathOf(path, other, added)
+}
+
+/** Returns the path of a field of a stored value that a schema's output lacks, or undefined if it has them all. */
+export function findStripped(stored: unknown, output: unknown, path = 'value'): string | undefined {
+  if (stored === output || !(isPlainObject(stored) || Array.isArray(stored))) return undefined
+  for (const [name, field] of Object.entries(stored as Fields)) {
+    if (field === undefined) continue
+    const kept = fieldOf(output, name)
+    if (kept === undefined && !(isObject(output) && Object.hasOwn(output, name))) return pathOf(path, stored, name)
+    const found = isObject(field) ? findStripped(field, kept, pathOf(path, stored, name)) : undefined
+    if (found !== undefined) return found
+  }
+  return undefined
 }
 
 /** Returns what an instance shows of the content that is not in its properties. */
@@ -79,46 +103,14 @@ export function leavesOf(value: unknown): (readonly [path: string, leaf: unknown
 export const textOfLeaf = (leaf: unknown): string =>
   `${typeof leaf} ${String(types.isDate(leaf) ? leaf.getTime() : leaf)}`
 
-/** Copies the plain objects and arrays of a value, and replaces everything else in them. */
-export function mapLeaves(value: unknown, replace: (leaf: unknown) => unknown): unknown {
-  if (Array.isArray(value)) return value.map((item) => mapLeaves(item, replace))
-  if (!isPlainObject(value)) return replace(value)
-  return Object.fromEntries(Object.entries(value as Fields).map(([name, field]) => [name, mapLeaves(field, replace)]))
-}
-
-/** Whether a value may have content that `isSame` cannot see: in a closure, a promise or a private field. */
-export function hasHiddenContent(value: unknown): boolean {
-  let isHidden = false
+/** Whether a value has an instance with private fields, whose content no comparison can see. */
+export function hasPrivateFields(value: unknown): boolean {
+  let isFound = false
   walk(value, (part) => {
-    isHidden ||= typeof part === 'function' || (isObject(part) && isOpaqueInstance(part))
+    if (!isObject(part) || isPlainObject(part) || Array.isArray(part) || 'toJSON' in part) return
+    // Only the source of a class shows its private fields, which a compiler may have moved into a WeakMap.
+    for (let type = part.constructor; typeof type === 'function'; type = Object.getPrototypeOf(type))
+      isFound ||= /\.#|\.set\(this\b|__private/.test(Function.prototype.toString.call(type))
   })
-  return isHidden
-}
-
-function isOpaqueInstance(value: object): boolean {
-  if (isPlainObject(value) || Array.isArray(value) || ArrayBuffer.isView(value)) return false
-  if (types.isMap(value) || types.isSet(value) || 'toJSON' in value) return false
-  // Only the source of a class shows its private fields, which a compiler may have moved into a WeakMap.
-  for (let type = value.constructor; typeof type === 'function'; type = Object.getPrototypeOf(type))
-    if (/\.#|\.set\(this\b|__private/.test(Function.prototype.toString.call(type))) return true
-  return Object.keys(value).length === 0
-}
-
-/**
- * Names a part of `written` whose content is missing from `read`, such as a Map that has become an empty object. A
- * part that has only taken another form, such as a date that has become a string, is not lost.
- */
-export function findLoss(written: unknown, read: unknown, path = 'value', seen = new Set()): string | undefined {
-  if (typeof written === 'number' && !Number.isFinite(written))
-    return isSame(written, read) ? undefined : `${path} is ${written}`
-  if (!isObject(written) || seen.has(written)) return undefined
-  seen.add(written)
-  if (typeof written.toJSON === 'function' && jsonFormOf(written) !== null) return undefined
-  if (!['Object', 'Array'].includes(typeOf(written)) || isOpaqueInstance(written))
-    return isSame(written, read) ? undefined : `${path} is an instance of ${classOf(written)}`
-  for (const [name, part] of Object.entries(written)) {
-    const loss = findLoss(part, fieldOf(read, name), pathOf(path, written, name), seen)
-    if (loss !== undefined) return loss
-  }
-  return undefined
+  return isFound
 }

@@ -1,22 +1,26 @@
-/** Finds the indexes that a job's output bypasses, because they belong to a view with a shorter or a longer prefix. */
+/** Finds the indexes that a job's output could bypass, because they belong to a view with a shorter or a longer prefix. */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { GuardSet, type IndexGuard } from '../../kv/index-guards.js'
 import type { KeyValue, KV } from '../../kv/kv.js'
-import { isLive, parseCatalog } from '../../kv/views/catalog.js'
+import { type IndexRecord, isLive, parseCatalog } from '../../kv/views/catalog.js'
+import { findRequired } from '../../kv/views/guards.js'
 import { rootOf, viewPrefixOf } from '../../kv/views/index-layout.js'
 import { listCatalogs } from '../../kv/views/stored-indexes.js'
 
-/** Returns the prefix of one such view, if there is any. */
-export async function findOverlappingIndex(
-  kv: KV,
-  { encodedPrefix }: { readonly encodedPrefix: string },
-  signal: AbortSignal,
-): Promise<string | undefined> {
-  const isIndexed = (entry: KeyValue | undefined) => parseCatalog(entry)?.indexes.some(isLive)
-  const nameOf = ({ key }: KeyValue) => fromLatin1(viewPrefixOf(toLatin1(key))).toString()
-  const roots = Array.from(encodedPrefix, (_, length) => fromLatin1(rootOf(encodedPrefix.slice(0, length))))
-  const enclosing = (await Promise.all(roots.map((root) => kv.get(root, { signal })))).find(isIndexed)
-  if (enclosing !== undefined) return nameOf(enclosing)
-  for await (const { root, entry } of listCatalogs(kv, { prefix: fromLatin1(encodedPrefix) }, { signal }))
-    if (root !== rootOf(encodedPrefix) && isIndexed(entry)) return nameOf(entry!)
-  return undefined
+export type OverlappingIndexes = GuardSet<IndexGuard & { readonly index: IndexRecord }>
+
+/** Returns the other views that would refuse a put, each with one of its indexes. */
+export async function findOverlappingIndexes(kv: KV, prefix: string, signal: AbortSignal): Promise<OverlappingIndexes> {
+  const found: OverlappingIndexes = new GuardSet()
+  const get = (key: Uint8Array) => kv.get(key, { signal })
+  const add = async (entry: KeyValue | undefined) => {
+    if (entry === undefined) return
+    const root = toLatin1(entry.key)
+    const index = await findRequired(root, parseCatalog(entry)!.indexes.filter(isLive), get)
+    if (index !== undefined) found.set({ prefix: viewPrefixOf(root), revision: entry.revision, index })
+  }
+  await Promise.all(Array.from(prefix, (_, length) => get(fromLatin1(rootOf(prefix.slice(0, length)))).then(add)))
+  for await (const { root, entry } of listCatalogs(kv, { prefix: fromLatin1(prefix) }, { signal }))
+    if (root !== rootOf(prefix)) await add(entry)
+  return found
 }

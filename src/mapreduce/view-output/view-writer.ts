@@ -15,14 +15,15 @@ import type { Fence, KeyValue } from '../../kv/kv.js'
 import type { WriteLimits } from '../../kv/limits.js'
 import { getEach } from '../../kv/partitions.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
-import { isLive, isRequired, parseCatalog } from '../../kv/views/catalog.js'
+import { emptyCatalog, isLive, parseCatalog } from '../../kv/views/catalog.js'
 import { chunksOf, forEachChunk, runStep, type Step } from '../../kv/views/chunks.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
 import { describeParts, type StoreBounds, ViewFormat } from '../../kv/views/format.js'
+import { bypassError, findRequired } from '../../kv/views/guards.js'
 import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
-import { findOverlappingIndex } from './overlapping-index.js'
+import { findOverlappingIndexes, type OverlappingIndexes } from './overlapping-index.js'
 import { PairSorter } from './pair-sorter.js'
 
 /** The size of a page of the view, and of a transaction. Each `bytesPerKey` of a value count as one more key. */
@@ -67,6 +68,7 @@ export class ViewWriter {
   readonly #replaces: boolean
   readonly #range: ViewOutput['range']
   readonly #retry: Retry
+  #overlapping: OverlappingIndexes | undefined
   #output: PairSorter<NewValue> | undefined
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
@@ -92,23 +94,36 @@ export class ViewWriter {
     )
   }
 
-  /** Throws RefusedError `INDEX_MISMATCH` if the store has an index that the writes would not maintain. */
+  /**
+   * Throws RefusedError `INDEX_MISMATCH` if the store has an index that the writes would not maintain, and
+   * UnavailableError `INDEX_NOT_READY` if they would need a unique index that is not built.
+   */
   async checkIndexes(): Promise<void> {
+    const kv = this.#kv
     const set = this.#indexes
-    const catalog = parseCatalog(await this.#retry((signal) => this.#kv.get(set.catalogKey, { signal })))
-    const needed = catalog?.indexes.filter(set.declared.length === 0 ? isLive : isRequired)
-    const lacking = needed?.find((record) => !set.declarationOf(record))
-    if (lacking !== undefined) throw set.mismatchError(lacking)
+    const { prefix, encodedPrefix } = set.format
+    const get = (key: Uint8Array) => this.#retry((signal) => kv.get(key, { signal }))
+    const catalog = parseCatalog(await get(set.catalogKey)) ?? emptyCatalog
+    const lacking = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
+    const required = await findRequired(set.root, lacking, get)
+    if (required !== undefined) throw set.mismatchError(required)
+    const refused = set.indexesIn(catalog).find(({ isRefused }) => isRefused)
+    if (refused !== undefined) throw set.changedError(refused)
+    const unbuilt = set.unbuiltIn(catalog).find(({ isUnique }) => isUnique)
+    if (unbuilt !== undefined && (await this.#retry((signal) => kv.count({ prefix, limit: 1, signal }))) > 0)
+      throw set.unbuiltError(unbuilt, catalog)
+    this.#overlapping = await this.#retry((signal) => findOverlappingIndexes(kv, encodedPrefix, signal))
+    this.#checkOverlap(encodedPrefix)
+  }
+
+  #checkOverlap(name: string): void {
+    const other = this.#overlapping?.findBypassed(name)
+    if (other !== undefined) throw bypassError(other.prefix, other.index)
   }
 
   /** Returns warnings about a write that is allowed, but probably not meant. Call it after `load`. */
   async findDoubts(): Promise<string[]> {
     const warnings: string[] = []
-    const other = await this.#retry((signal) => findOverlappingIndex(this.#kv, this.#indexes.format, signal))
-    if (other !== undefined)
-      warnings.push(
-        `The output bypasses the indexes of the view ${JSON.stringify(other)}: rebuild them, and in future pass that view to toKv, with the range to replace`,
-      )
     const isEmptied = this.#replaces && (await this.#output!.entries().next()).done
     if (isEmptied && !(await this.#join(this.#range).next()).done)
       warnings.push('The job has no output, so `replace` has only deleted keys')
@@ -120,6 +135,8 @@ export class ViewWriter {
     this.#output = new PairSorter(directory)
     this.#uniqueEntries = new PairSorter(directory)
     const limits = await this.limits()
+    // An index may have been added while the job ran.
+    await this.checkIndexes()
     for await (const { key, value, ifRevision } of output) {
       if (value !== null) this.#checkPair(key, value, limits)
       this.#output.add(key, ifRevision === undefined ? [value] : [value, ifRevision])
@@ -127,8 +144,6 @@ export class ViewWriter {
     await this.#checkDuplicateKeys()
     await this.#addUniqueEntriesOfKeptKeys()
     await this.#checkUniqueIndexes()
-    // An index may have been added while the job ran.
-    await this.checkIndexes()
   }
 
   /** Throws if a pair or one of its index entries is too large, and adds its entries in unique indexes. */
@@ -139,6 +154,7 @@ export class ViewWriter {
         throw new Error(`${subject} ${set.format.describeKey(key)} has ${bytes} bytes, which exceeds \`${limit}\``)
     }
     if (!this.#isInRange(key)) throw new Error(`The key ${set.format.describeKey(key)} is outside the range to replace`)
+    this.#checkOverlap(toLatin1(key))
     checkSize('The key', key.length, 'maxKeyBytes')
     checkSize('The value of', value.length, 'maxValueBytes')
     for (const index of set.declared)

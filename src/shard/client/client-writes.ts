@@ -3,16 +3,21 @@
  *
  * Invariant: a write is sent only after its leases have been registered with its shard.
  */
+
+import { fromLatin1 } from '../../base/bytes.js'
 import type { CallLimit } from '../../base/store-work.js'
 import { expiryOf, type ShardTransaction } from '../../kv/calls/kv-arguments.js'
 import { stepOptions, withCopiedFence } from '../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../kv/calls/lease-handle.js'
+import { rangeOf } from '../../kv/calls/ranges.js'
 import type { CheckedTransaction, StoreArguments } from '../../kv/calls/store-arguments.js'
-import { CommandType } from '../../kv/codec/command.js'
+import { CommandType, encodeGuardChange } from '../../kv/codec/command.js'
 import type { WantedLifetime } from '../../kv/codec/expiry.js'
 import { encodeTransaction } from '../../kv/codec/transaction.js'
+import { textRangeOf } from '../../kv/footprint.js'
+import type { GuardBackend } from '../../kv/index-guards.js'
 import type { FenceOptions, PutOptions, WaitOptions, WriteOptions } from '../../kv/kv.js'
-import { shardOf } from '../../kv/sharding.js'
+import { shardOf, shardsOfRange } from '../../kv/sharding.js'
 import type { OperationSender, SenderOptions } from './operation-sender.js'
 import { JoinedError, WriteOperation, type WriteOutcome, type WriteSpec } from './operations.js'
 import { commonShard, keysIn } from './reshard.js'
@@ -44,6 +49,14 @@ export class ClientWrites {
   write(spec: WriteSpec, options: WaitOptions): Promise<WriteOutcome> {
     const group = this.#options.router.groupOf(spec.shard)
     return this.#sender.send(new WriteOperation(group, spec), options)
+  }
+
+  /** Each shard gets a command of its own, so that none is missed while it moves to another group. */
+  readonly changeGuard: GuardBackend = ({ prefix, revision }, isSet, wait) => {
+    const key = fromLatin1(prefix)
+    const value = encodeGuardChange(isSet, revision)
+    const shards = shardsOfRange(textRangeOf(rangeOf({ prefix: key })), this.#options.router.shards)
+    return Promise.all(shards.map((shard) => this.write({ type: CommandType.guard, shard, key, value }, wait)))
   }
 
   writeKey(

@@ -37,6 +37,7 @@ import { encodeInteger } from '../../kv/codec/integer.js'
 import type { ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import { readStepResults, type Step, StepKind, type StepResult } from '../../kv/codec/transaction.js'
+import { type GuardBackend, guardBackend, guardProtocolVersion } from '../../kv/index-guards.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -73,6 +74,7 @@ import { notShared, type OrderingBackend, orderingBackend } from '../../kv/trans
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
 import { runUpdate } from '../../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../../kv/view.js'
+import { admitPlainWrite } from '../../kv/views/guards.js'
 import { ClientReads } from './client-reads.js'
 import { ClientWrites } from './client-writes.js'
 import { ConsistentReads } from './consistent-reads.js'
@@ -106,7 +108,7 @@ export class KvClient implements Store, Partitioned {
     this.#options = options
     // Usually nothing awaits this promise, so prevent an unhandled rejection.
     this.#joined.promise.catch(() => {})
-    this.#sender = new OperationSender(options)
+    this.#sender = new OperationSender(options, (guard) => admitPlainWrite(this, guard))
     const { runtime, router, limits, requestTimeoutMs } = options
     workOf(this).requestTimeoutMs = requestTimeoutMs
     setRuntimeOf(this, runtime)
@@ -302,6 +304,10 @@ export class KvClient implements Store, Partitioned {
     const share: OrderingBackend['share'] = (run, options, key) =>
       this.#transactions.shouldShare(key, true) ? this.#transaction(run, options, key) : Promise.reject(notShared)
     return { runtime, requestTimeoutMs, share }
+  }
+
+  get [guardBackend](): GuardBackend | undefined {
+    return this.#options.router.protocolVersion >= guardProtocolVersion ? this.#writes.changeGuard : undefined
   }
 
   async #transaction<Result>(

@@ -67,6 +67,7 @@ export class OperationMetrics {
       case CommandType.lease:
         return kinds.lease
       case CommandType.step:
+      case CommandType.guard:
         return undefined
     }
   }

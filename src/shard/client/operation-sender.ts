@@ -17,6 +17,7 @@ import type { Cancel } from '../../base/runtime.js'
 import { CommandType } from '../../kv/codec/command.js'
 import { Consistency, type ReadResult, RequestKind } from '../../kv/codec/kv-protocol.js'
 import { reservationPollMs } from '../../kv/codec/transaction-protocol.js'
+import { guardProtocolVersion } from '../../kv/index-guards.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
 import type { ClientContext } from './client-context.js'
@@ -34,7 +35,7 @@ import {
 } from './operations.js'
 import { type PendingLimits, PendingOperations } from './pending-operations.js'
 import { type QueryKind, writeQuery } from './read-requests.js'
-import { ReplyHandler } from './reply-handler.js'
+import { ReplyHandler, type ReplyHandlerOptions } from './reply-handler.js'
 import type { RequestChannel } from './request-channel.js'
 import { SentRequests } from './sent-requests.js'
 
@@ -84,7 +85,7 @@ export class OperationSender {
   #closed = false
   #isPaused: boolean
 
-  constructor(options: SenderOptions) {
+  constructor(options: SenderOptions, onGuarded: ReplyHandlerOptions['onGuarded']) {
     const { runtime, channel, sessionTtlMs = defaultSessionTtlMs, isPaused = false } = options
     this.#options = options
     this.#isPaused = isPaused
@@ -105,6 +106,7 @@ export class OperationSender {
       sent: this.#sent,
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
+      onGuarded,
     })
     this.failover = new Failover({
       ...options,
@@ -320,7 +322,12 @@ export class OperationSender {
     )
     const writer = this.#writer
     writer.reset()
-    if (kind === RequestKind.write) this.#session.encode(writer, operations as readonly WriteOperation[])
+    if (kind === RequestKind.write)
+      this.#session.encode(
+        writer,
+        operations as readonly WriteOperation[],
+        this.#options.router.protocolVersion >= guardProtocolVersion,
+      )
     else writeQuery(writer, kind as QueryKind, operations)
     channel.send(target, { requestId, kind, consistency, group: route.group }, writer.view())
     // The writer is reused, so one very large request would otherwise occupy memory until the client closes.

@@ -69,6 +69,7 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
+  respectsGuards = false
   sequence = 0
   /** The session start with which the write was first sent, and is always resent. It is 0 before the first send. */
   sessionStart = 0
@@ -277,6 +278,7 @@ export function writeError(operation: WriteOperation, { status, version, revisio
       return leaseFullError()
     case CommandStatus.again:
     case CommandStatus.moved:
+    case CommandStatus.guarded:
       throw new Error(`A write with status ${status} must be retried, and has no result`)
     case CommandStatus.stale:
     case CommandStatus.expired:

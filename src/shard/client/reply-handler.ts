@@ -7,7 +7,8 @@
  * 2. A late reply, one to a request that has already been retried, counts only if it has a final result.
  * 3. A write gets a new sequence number only if it is certain that no copy of it was applied.
  */
-import { asBuffer } from '../../base/bytes.js'
+
+import { asBuffer, toLatin1 } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, NoSpaceError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
@@ -24,6 +25,7 @@ import {
   type ShardOwners,
 } from '../../kv/codec/kv-protocol.js'
 import { HistoryMissingError, readOldest } from '../../kv/codec/watch-protocol.js'
+import type { IndexGuard } from '../../kv/index-guards.js'
 import type { ReadPosition } from '../../kv/kv.js'
 import type { ClientContext } from './client-context.js'
 import type { ClientSession } from './client-session.js'
@@ -63,6 +65,7 @@ const inconclusiveStatuses: ReadonlySet<CommandStatus> = new Set([
   CommandStatus.expired,
   CommandStatus.stale,
   CommandStatus.moved,
+  CommandStatus.guarded,
 ])
 /** The reply statuses that mean that this delivery of the request applied none of its writes. */
 const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
@@ -88,6 +91,8 @@ export interface ReplyHandlerOptions extends ClientContext {
   /** Queues operations to be sent again. Settled operations are skipped. */
   readonly retry: (operations: readonly Operation[]) => void
   readonly scheduleFlush: () => void
+  /** Called when a guard has refused a write. It resolves if the write may be sent again. */
+  readonly onGuarded: (guard: IndexGuard) => Promise<void>
 }
 
 export class ReplyHandler {
@@ -171,6 +176,7 @@ export class ReplyHandler {
     }
     if (this.movingShards.size > 0) this.movingShards.delete(write.shard)
     if (isNoSpace(result)) return this.#failAll([write], new NoSpaceError(Buffer.from(result.body ?? []).toString()))
+    if (result.status === CommandStatus.guarded) return this.#onGuarded(write, result)
     const mayStartOver =
       result.status === CommandStatus.again ||
       (result.status === CommandStatus.expired && this.#session.handleExpired(write, result))
@@ -183,6 +189,15 @@ export class ReplyHandler {
     if (write.settled) return
     write.isBlocked = status === CommandStatus.again && version === lockedVersion
     this.#options.retry([this.#pending.renew(write)])
+  }
+
+  #onGuarded(write: WriteOperation, { revision, body }: CommandResult): void {
+    if (write.settled) return
+    const successor = this.#pending.renew(write)
+    this.#options.onGuarded({ prefix: toLatin1(body ?? new Uint8Array(0)), revision }).then(
+      () => this.#options.retry([successor]),
+      (error: unknown) => this.#pending.fail(successor, error),
+    )
   }
 
   #finishWrite(write: WriteOperation, result: CommandResult, nowMs: number): void {

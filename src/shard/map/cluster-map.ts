@@ -25,6 +25,7 @@ import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
 import type { InitialRestore } from '../../engine/service/restore-gate.js'
 import { metaGroup } from '../../kv/codec/command.js'
+import { guardProtocolVersion } from '../../kv/index-guards.js'
 import type { Address } from '../../transport/transport.js'
 
 /** A member of a cluster. */
@@ -124,6 +125,8 @@ export interface ClusterMap {
   readonly groups: readonly ClusterGroup[]
   /** The protocol version that a node must support. If absent, it is the first version. Use `protocolVersionOf`. */
   readonly protocolVersion?: number
+  /** Whether the indexes from before protocol version 5 have been guarded, or the cluster has had none. */
+  readonly hasGuardedIndexes?: true
   /**
    * The timers that all nodes use. A cluster of 0.1.0-preview has none until the first node of a later release
    * stores its own.
@@ -214,6 +217,11 @@ export function isOutdated({ protocolVersion = firstProtocolVersion }: ClusterMa
 /** Records the version at which the cluster runs, or `version` if that is higher. */
 export function withVersionAtLeast(map: ClusterMap, version = protocol.oldest): ClusterMap {
   return { ...map, protocolVersion: Math.max(version, protocolVersionOf(map)) }
+}
+
+/** Returns the first map of a cluster that begins at a protocol version. */
+export function beginningAt(map: ClusterMap, version: number): ClusterMap {
+  return { ...withVersionAtLeast(map, version), ...(version >= guardProtocolVersion && { hasGuardedIndexes: true }) }
 }
 
 /** Whether shards may move to a group: it is a data group that has started and is not closing. */

@@ -60,6 +60,7 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
     map.placement && Number(map.placement === 'spread'),
     map.removed,
     map.successors?.map(({ node, groups: inherited }) => [node, inherited]),
+    map.hasGuardedIndexes && 1,
   ]
   return encode(
     withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),
@@ -110,11 +111,12 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       (0 | 1)?,
       string[]?,
       [string, number[]][]?,
+      1?,
       ...unknown[],
     ]
     const [clusterId, epoch, shards, replicas, nodes, groups, protocolVersion, timers, untimed, ...optional] = fields
     const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, spread, ...latest] = optional
-    const [removed, successors, ...unknownFields] = latest
+    const [removed, successors, guarded, ...unknownFields] = latest
     if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
     checkInteger('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
     checkInteger('groups', groups.length, 2, maxGroups + 1)
@@ -155,6 +157,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       ...(restore ? { restore: { backupId: restore[0], isDone: restore[1] === 1 } } : {}),
       ...(typeof spread === 'number' ? { placement: spread ? 'spread' : 'gathered' } : {}),
       ...successionFields(removed, successors),
+      ...(guarded ? { hasGuardedIndexes: true as const } : {}),
       ...unknownFieldsOf(unknownFields),
     }
     const known = new Set(map.nodes.map(({ id }) => id))

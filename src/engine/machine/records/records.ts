@@ -11,6 +11,7 @@ import type { StateRecord } from '../../storage/state/record-table.js'
 import { indexEntry, indexType, SizeRecord, sizeType, valuePrefix } from '../../storage/state/state-layout.js'
 import { BarrierRecord } from './barrier-record.js'
 import { ClocksRecord } from './clocks-record.js'
+import { GuardsRecord } from './guards-record.js'
 import { HistoryBlock } from './history-block.js'
 import { DeadlineRecord, LeaseRecord } from './lease-record.js'
 import { RestoreRecord } from './restore-record.js'
@@ -22,8 +23,9 @@ import { TransactionsRecord } from './transactions-record.js'
 import { ValueRecord } from './value-record.js'
 
 /**
- * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `clocks`,
- * `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index.
+ * `value` is the type of a value in the transfer form, and of its index entry in the store. `guard` exists only in
+ * a move. `barrier`, `clocks`, `guards`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied
+ * index.
  */
 export const RecordType = {
   shard: 0,
@@ -33,9 +35,11 @@ export const RecordType = {
   lease: 4,
   deadline: 5,
   transactions: 6,
+  guard: 7,
   size: sizeType,
   barrier: 0x63,
   clocks: 0x64,
+  guards: 0x67,
   ownership: 0x70,
   restore: 0x72,
   time: 0x74,
@@ -47,6 +51,8 @@ export const timeKey = '\xff\xff\x74'
 export const barrierKey = '\xff\xff\x63'
 /** The key of the members' saved wall clocks. */
 export const clocksKey = '\xff\xff\x64'
+/** The prefix of the keys of the buckets of index guards. */
+export const guardsPrefix = '\xff\xff\x67'
 /** The key of the record that names the backup from which the group was restored. */
 export const restoreKey = '\xff\xff\x72'
 
@@ -90,6 +96,8 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       return BarrierRecord.decode(reader)
     case RecordType.clocks:
       return ClocksRecord.decode(reader)
+    case RecordType.guards:
+      return GuardsRecord.decode(reader)
     case RecordType.ownership:
       return OwnershipRecord.decode(reader)
     case RecordType.restore:

@@ -122,10 +122,10 @@ export class KeyLocks {
     })
   }
 
-  /** Returns the lock that a command must wait for. A commit step never waits. */
+  /** Returns the lock that a command must wait for. A commit step or the change of a guard never waits. */
   findForCommand(command: CommandInBatch): Lock | undefined {
     const { shard, type } = command
-    if (!this.hasAny(shard) || type === CommandType.step) return undefined
+    if (!this.hasAny(shard) || type === CommandType.step || type === CommandType.guard) return undefined
     if (type !== CommandType.lease) return this.find([shard], this.accessOf(command))
     return isRevocation(command) ? this.findForLease(shard, command.keyText) : undefined
   }

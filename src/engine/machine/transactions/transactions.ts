@@ -27,6 +27,7 @@ import type { Validation } from '../../../kv/codec/transaction-protocol.js'
 import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../kv/footprint.js'
 import { fingerprintOf } from '../../../kv/transactions/prediction.js'
 import type { StateStore } from '../../storage/state/state-store.js'
+import type { Guards } from '../guards.js'
 import type { Pins } from '../pins/pins.js'
 import { RecordType, shardPrefix } from '../records/records.js'
 import { bytesOf, TransactionsRecord } from '../records/transactions-record.js'
@@ -42,6 +43,7 @@ const maxCommitRecords = 4096
 export interface TransactionsOptions {
   readonly store: StateStore
   readonly values: Values
+  readonly guards: Guards
   readonly locks: KeyLocks
   readonly pins: Pins
   readonly recentWrites: RecentWrites
@@ -173,10 +175,14 @@ export class Transactions {
 
   /** Returns the result for a footprint that cannot be prepared or committed now, or null if it can. */
   #refusal(shard: number, footprint: Footprint, ownId: string | null): CommandResult | null {
-    const { locks, leaseRefusal } = this.#options
+    const { guards, locks, leaseRefusal } = this.#options
     const name = this.#changedKey(footprint.reads) ?? locks.find([shard], footprint, ownId)?.name
     if (name !== undefined)
       return { status: CommandStatus.ok, version: StepOutcome.conflict, revision: 0, body: fromLatin1(name) }
+    for (const write of footprint.writes) {
+      const bypass = write.viewLength === undefined ? null : guards.refusal(write.name, write.viewLength)
+      if (bypass !== null) return bypass
+    }
     const refusal = leaseRefusal(shard, footprint.writes)
     if (refusal === null) return null
     return resultOf(refusal.status === CommandStatus.leaseLost ? StepOutcome.leaseLost : StepOutcome.leaseFull)

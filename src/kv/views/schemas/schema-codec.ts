@@ -1,58 +1,32 @@
 /**
- * SchemaCodec validates the values of a view with a Standard Schema, upgrades stored values as they are read, and
- * chooses the form in which a value is stored. Every read runs the schema, so that is not always the schema's output.
+ * SchemaCodec validates the values of a view with a Standard Schema, and upgrades stored values as they are read.
  *
  * Invariants:
- * 1. A value is stored only in a form that has been read back with the whole content of the schema's output.
- * 2. A form that is not the output, or that is read back with other types, causes a warning.
+ * 1. Only the schema's output is stored, and only if a read returns it unchanged.
+ * 2. A write that is derived from a stored value drops no field of it, and converts none a second time.
  */
 import { toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../../base/errors.js'
-import { warnOnce } from '../../../base/warn-once.js'
 import type { SchemaOptions, StandardSchema, ValueCodec } from '../types.js'
-import { containsCurrentTime, letClockAdvance, synchronous, withEarlierTimes } from '../user-functions.js'
-import { findLoss, hasHiddenContent, isSame, leavesOf } from '../value-contents.js'
-import { type InputReader, StoredInput } from './stored-input.js'
-import { findAlteredField } from './untouched-fields.js'
-import { holds, type Validate, validatorOf } from './validation.js'
+import { containsCurrentTime, letClockAdvance, synchronous } from '../user-functions.js'
+import { findDifference, findStripped, hasPrivateFields, leavesOf, textOfLeaf } from '../value-contents.js'
+import { type Validate, validatorOf } from './validation.js'
 
 export interface SchemaDeclaration<Value> extends SchemaOptions {
   readonly schema: StandardSchema<unknown, Value>
   /** The conversion of `withInput`, which only writes go through. */
   readonly convertInput?: Validate
-  /** The prefix of the view, for warnings. */
-  readonly prefix: string
 }
 
-/**
- * Takes the stored value from which a new one was derived. Throws InvalidArgumentError `INVALID_VALUE` if the write
- * would alter a field that it has copied from there.
- */
+/** Takes the stored value from which a new one was derived. Throws InvalidArgumentError `INVALID_VALUE`. */
 export type UpdateCheck = (current: Uint8Array | undefined) => void
 
 export interface Encoded {
   readonly bytes: Uint8Array
-  /** Present if the schema has changed the value in any way. */
+  /** Present if the view has a schema. */
   readonly checkUpdate?: UpdateCheck
-  /** Whether it would change its own output too. The check is then worth an additional read. */
-  readonly isConverted?: boolean
 }
 
-/** A form that can be stored. It is exact if a read returns the same types too. */
-interface Candidate {
-  readonly bytes: Uint8Array
-  readonly isExact: boolean
-}
-
-const warnings = {
-  input:
-    'converts values at each read, so their unconverted input is stored, and a value that was read must not be written back. To convert once, on writing, move the conversion to `withInput`',
-  clock:
-    'seems to insert the current time at each read. Store the time under the name that the schema reads, or set it in `withInput`',
-  inexact:
-    "has accepted a value that is read back in another form, as a date is in JSON. Convert it before you write it, or declare the field's type",
-}
-const warnedSchemas = { input: new WeakSet<object>(), clock: new WeakSet<object>(), inexact: new WeakSet<object>() }
 /** The schemas that have returned the current time, and have still returned the same a millisecond later. */
 const clockFreeSchemas = new WeakSet<object>()
 
@@ -77,136 +51,70 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
   }
 
   prepare(input: unknown): Encoded {
-    const { schema } = this.declaration
-    const converted = this.#converted(input)
-    const output = this.#validate(converted)
-    const isChanged = !isSame(input, output)
-    const mayReadClock = isChanged && !clockFreeSchemas.has(schema) && containsCurrentTime(output)
-    if (mayReadClock) letClockAdvance()
-    const { bytes, isInput } = this.#chooseForm(converted, output)
-    if (mayReadClock) this.#checkSlowClock(bytes)
-    if (!isChanged) return { bytes }
-    const isConverted = isInput || this.declaration.convertInput !== undefined
-    return { bytes, isConverted, checkUpdate: (current) => current && this.#checkUpdate(current, input, output) }
-  }
-
-  /** A time in seconds has survived the pause. If it comes from the stored value, it follows a change of that. */
-  #checkSlowClock(bytes: Uint8Array): void {
-    clockFreeSchemas.add(this.declaration.schema)
-    const earlier = () => this.#validate(withEarlierTimes(this.#upgraded(Buffer.from(bytes))))
-    if (holds(() => containsCurrentTime(earlier()))) this.#warn('clock')
-  }
-
-  #converted(input: unknown): unknown {
     const { convertInput } = this.declaration
-    return convertInput === undefined ? input : convertInput(input)
+    // This comes first, because a conversion may modify its argument.
+    const given = convertInput && leafTextsOf(input)
+    const converted = convertInput ? convertInput(input) : input
+    const bytes = this.#serialize(converted, this.#validate(converted))
+    return { bytes, checkUpdate: (current) => current && this.#checkUpdate(current, bytes, given) }
   }
 
   #upgraded(bytes: Uint8Array): unknown {
     const { upgrade } = this.declaration
-    const stored = this.#parse(bytes)
+    const stored = synchronous(this.codec.decode(bytes), "the codec's `decode`")
     return upgrade === undefined ? stored : synchronous(upgrade(stored), '`upgrade`')
   }
 
-  #parse(bytes: Uint8Array): unknown {
-    return synchronous(this.codec.decode(bytes), "the codec's `decode`")
-  }
-
-  /** It returns a copy, because a codec may reuse its buffer, or modify the one that it decodes. */
-  #serialize(form: unknown): Buffer {
-    return Buffer.from(toBytes(synchronous(this.codec.encode(form), "the codec's `encode`")))
-  }
-
-  #roundTrip(form: unknown): unknown {
-    return this.#parse(this.#serialize(form))
-  }
-
-  /** Prefers an exact form to an inexact one, and the output to the input. */
-  #chooseForm(input: unknown, output: Value): { readonly bytes: Uint8Array; readonly isInput: boolean } {
-    let problem: unknown
-    const attempt = (formOf: () => unknown): Candidate | undefined => {
-      try {
-        return this.#verify(formOf(), output)
-      } catch (error) {
-        problem = error
-        return undefined
-      }
-    }
-    let asOutput = attempt(() => output)
-    if (asOutput?.isExact && !hasHiddenContent(output)) return { bytes: asOutput.bytes, isInput: false }
-    const asInput =
-      attempt(() => this.#storedInput(input, output, true)) ?? attempt(() => this.#storedInput(input, output, false))
-    // Two instances with private fields look alike, even if one of them is empty.
-    if (asOutput && asInput && hasHiddenContent(output) && !this.#hasAllFields(asOutput, asInput)) asOutput = undefined
-    const chosen = [asOutput, asInput].find((each) => each?.isExact) ?? asOutput ?? asInput
-    if (chosen === undefined)
+  /** Returns the bytes to store. They are a copy, because a codec may reuse its buffer. */
+  #serialize(input: unknown, output: Value): Buffer {
+    const { schema } = this.declaration
+    const isChanged = findDifference(input, output) !== undefined
+    const mayReadClock = isChanged && !clockFreeSchemas.has(schema) && containsCurrentTime(output)
+    if (mayReadClock) letClockAdvance()
+    try {
+      const bytes = Buffer.from(toBytes(synchronous(this.codec.encode(output), "the codec's `encode`")))
+      // A codec may modify the buffer that it decodes.
+      const changed = findDifference(output, this.decode(Buffer.from(bytes)))
+      if (changed !== undefined) throw new TypeError(`${changed} would change`)
+      const hidden = isChanged && hasPrivateFields(output) && findStripped(input, this.#upgraded(Buffer.from(bytes)))
+      if (hidden) throw new TypeError(`${hidden} is not stored, but may be in a private field`)
+      if (mayReadClock) clockFreeSchemas.add(schema)
+      return bytes
+    } catch (error) {
       throw new InvalidArgumentError(
-        `The value is valid, but would not be read back: ${messageOf(problem)}. Dates, bytes and bigints need the codec 'msgpack', \`upgrade\` must leave a current value as it is, and a conversion that depends on time or chance belongs in \`withInput\``,
+        `The value is valid, but the schema's output would not be read back unchanged: ${messageOf(error)}. Every read runs the schema, so move a conversion such as hashing to \`withInput\`. Dates, bytes and bigints need the codec 'msgpack', and \`upgrade\` must leave a current value as it is`,
         'INVALID_VALUE',
       )
-    if (chosen === asInput) this.#warn('input')
-    if (!chosen.isExact) this.#warn('inexact')
-    return { bytes: chosen.bytes, isInput: chosen === asInput }
-  }
-
-  /** Throws unless the form is read back with the content of the output. */
-  #verify(form: unknown, output: Value): Candidate {
-    const bytes = this.#serialize(form)
-    const read = this.decode(Buffer.from(bytes))
-    if (isSame(output, read)) return { bytes, isExact: true }
-    const loss = findLoss(output, read)
-    if (loss !== undefined) throw new TypeError(`${loss}, which would be lost, so convert it to plain data`)
-    if (isSame(this.#roundTrip(read), this.#roundTrip(output))) return { bytes, isExact: false }
-    throw new TypeError('the schema or `upgrade` changes it again')
-  }
-
-  #hasAllFields(one: Candidate, other: Candidate): boolean {
-    const pathsOf = ({ bytes }: Candidate) => leavesOf(this.#parse(Buffer.from(bytes))).map(([path]) => path)
-    const paths = new Set(pathsOf(one))
-    return pathsOf(other).every((path) => paths.has(path))
-  }
-
-  #storedInput(input: unknown, output: Value, hasDefaults: boolean): unknown {
-    const { vendor } = this.declaration.schema['~standard'] as { readonly vendor?: string }
-    const reader: InputReader = {
-      validate: this.#validate,
-      readBack: (form) => this.decode(this.#serialize(form)),
-      copiesObjects: vendor === 'zod' || vendor === 'valibot',
     }
-    const stored = new StoredInput(this.#roundTrip(input), output, reader)
-    if (hasDefaults) stored.addDefaults()
-    stored.strip()
-    return stored.form
   }
 
-  #checkUpdate(bytes: Uint8Array, input: unknown, output: Value): void {
-    // Each use has its own copy, because a schema may modify its argument.
-    const read = () => this.decode(Buffer.from(bytes))
-    const convert = (value: unknown) => this.#validate(this.#converted(value))
+  /** `given` has the leaves of the input, if it has been converted. */
+  #checkUpdate(stored: Uint8Array, written: Uint8Array, given: ReadonlyMap<string, string> | undefined): void {
     let current: Value
     try {
-      current = read()
+      current = this.decode(Buffer.from(stored))
     } catch {
-      // Nothing can have been copied from an unreadable value.
+      // Nothing can have been derived from an unreadable value.
       return
     }
-    if (holds(() => isSame(convert(read()), current))) return
-    const stored = this.declaration.convertInput ? undefined : this.#upgraded(Buffer.from(bytes))
-    const path = findAlteredField({ stored, current, input, output }, convert)
-    if (path === undefined) return
-    const remedy = this.declaration.convertInput
-      ? 'make this update through the view without `withInput`'
-      : "pass the schema's input for it, or move the conversion to `withInput`"
-    throw new InvalidArgumentError(
-      `The write has ${path} as it was read, and the schema would convert it again: ${remedy}. If it is meant as a new input, write it with a \`put\` without conditions`,
-      'INVALID_VALUE',
-    )
-  }
-
-  #warn(kind: keyof typeof warnings): void {
-    const { schema, prefix } = this.declaration
-    if (warnedSchemas[kind].has(schema)) return
-    warnedSchemas[kind].add(schema)
-    warnOnce('QUORATE_SCHEMA', `the schema of the view ${JSON.stringify(prefix)} ${warnings[kind]}`)
+    // It is decoded again, because a schema may modify its argument.
+    const stripped = findStripped(this.#upgraded(Buffer.from(stored)), current)
+    if (stripped !== undefined)
+      throw new InvalidArgumentError(
+        `The update would drop the stored field ${stripped}, which the schema strips. Keep unknown fields, as \`looseObject\` does, or remove the field in \`upgrade\` if it is obsolete`,
+        'INVALID_VALUE',
+      )
+    if (given === undefined) return
+    const after = leafTextsOf(this.decode(Buffer.from(written)))
+    for (const [leaf, path] of leafTextsOf(current))
+      if (given.has(leaf) && !after.has(leaf))
+        throw new InvalidArgumentError(
+          `The update has ${path} as it is stored, and the conversion would change it: make the update through the view without \`withInput\`, or write a new input with a \`put\` without conditions`,
+          'INVALID_VALUE',
+        )
   }
 }
+
+/** Maps each leaf of a value, together with its path, to that path. */
+const leafTextsOf = (value: unknown): ReadonlyMap<string, string> =>
+  new Map(leavesOf(value).map(([path, leaf]) => [`${path}\0${textOfLeaf(leaf)}`, path]))

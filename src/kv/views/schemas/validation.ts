@@ -35,12 +35,3 @@ function describeIssue({ message, path = [] }: SchemaIssue): string {
   const names = Array.from(path, (segment) => String(typeof segment === 'object' ? segment.key : segment))
   return names.length === 0 ? message : `${names.join('.')}: ${message}`
 }
-
-/** Runs a test on a value that the application has not written, and which its schema may therefore refuse. */
-export function holds(test: () => boolean): boolean {
-  try {
-    return test()
-  } catch {
-    return false
-  }
-}

@@ -11,6 +11,7 @@ import {
   type Validation,
 } from '../../../kv/codec/transaction-protocol.js'
 import type { TextRange } from '../../../kv/footprint.js'
+import { guardProtocolVersion } from '../../../kv/index-guards.js'
 import type { ReadPosition, WaitOptions } from '../../../kv/kv.js'
 import { shardOf, shardOfLatin1, shardsOfRange } from '../../../kv/sharding.js'
 import type { KeyState } from '../../../kv/transactions/backend.js'
@@ -56,7 +57,8 @@ export class TransactionRequests {
   }
 
   async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {
-    const spec = { type: CommandType.step, shard, key: noKey, value: encodeStep(step) }
+    const value = encodeStep(step, this.router.protocolVersion >= guardProtocolVersion)
+    const spec = { type: CommandType.step, shard, key: noKey, value }
     const operation = new WriteOperation(this.router.groupOf(shard), spec)
     const { version, revision, body } = await this.#sender.send(operation, options)
     return { outcome: version as StepOutcome, revision, body }

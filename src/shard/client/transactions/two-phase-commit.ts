@@ -12,7 +12,7 @@
 
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
-import { NoSpaceError, OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
+import { NoSpaceError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../../base/errors.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
@@ -168,7 +168,10 @@ export class TwoPhaseCommit {
     try {
       result ??= await requests.step(home, { action: StepAction.commit, ticket, prepared, parts }, commitOptions)
     } catch (error) {
-      if (error instanceof NoSpaceError) void resolver.resolve(id, shards, false)
+      // These two errors follow a refusal by the home's log.
+      const isRefused =
+        error instanceof NoSpaceError || (error instanceof RefusedError && error.code === 'INDEX_MISMATCH')
+      if (isRefused) void resolver.resolve(id, shards, false)
       throw error
     }
     const isCommitted = result.outcome === StepOutcome.done
