@@ -109,8 +109,9 @@ export type SnapshotView<Value, Key = string, Indexes = unknown> = Pick<
  * `Value` only if a schema has defaults or conversions.
  *
  * If the view declares indexes, each write is a transaction that also updates them. It can then reject with
- * UniqueIndexError, with RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare, and
- * with the errors of `kv.transaction()`.
+ * UniqueIndexError, with UnavailableError `INDEX_NOT_READY` if it needs a unique index that is not built, and with the
+ * errors of `kv.transaction()`. A put through any view rejects with RefusedError `INDEX_MISMATCH` if the store has an
+ * index for its key that the view does not declare.
  */
 export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   /** The prefix that all keys of the view have in the store. */
@@ -165,7 +166,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * A write that does not match it rejects with InvalidArgumentError `INVALID_VALUE`, and a read with
    * `UNREADABLE_VALUE`. It replaces an earlier schema. Declare it before the indexes, so that they get its type.
    *
-   * Every read runs the schema, so put a conversion such as hashing into `withInput`.
+   * Only the schema's output is stored, and every read runs the schema again. A write is refused if that would change
+   * the value, so put a conversion such as hashing into `withInput`. An update is refused if it would drop a stored field
+   * that the schema strips.
    *
    * @example
    * import { z } from 'zod'
@@ -236,7 +239,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
 
   /**
    * Like `withIndex`, but a write that would give two keys the same index key rejects with UniqueIndexError. On a view
-   * that already has data, this holds once `buildIndexes` has resolved.
+   * that already has data, a write that takes a new index key rejects with UnavailableError `INDEX_NOT_READY` until
+   * `buildIndexes` has resolved.
    *
    * @example
    * const users = kv.view<{ email: string }>('users/').withUniqueIndex('email', (user) => user.email.toLowerCase())
@@ -287,13 +291,15 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /**
-   * Builds the declared indexes that are not ready, while writes go on. If all are ready, it costs one read. It can be
-   * repeated after a failure, and several processes can call it at once. While it runs and once it has succeeded, writes
-   * through views that declare other indexes but not these are refused. If it fails, they are accepted again.
+   * Builds the declared indexes that are not ready, and checks every value if the text of a function has changed.
+   * Otherwise it costs one read. It can be repeated after a failure, and several processes can call it at once. While it
+   * runs and once it has succeeded, puts that do not maintain these indexes are refused. If it fails, they are accepted
+   * again.
    *
    * @throws UniqueIndexError if the data violates a unique index.
    * @throws InvalidArgumentError if a value cannot be indexed.
-   * @throws RefusedError `INDEX_MISMATCH` if the store has a built index that the view does not declare.
+   * @throws RefusedError `INDEX_MISMATCH` if the store has a built index that the view does not declare, or if a function
+   * returns other index keys than the one with which its index was built.
    * @throws UnavailableError `INDEX_NOT_READY` if an index is dropped in the meantime.
    *
    * @example
@@ -367,8 +373,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /**
-   * Returns the full store key for a key of this view, for use in `txn`, fences and leases. A write that names this key
-   * directly bypasses the view's indexes.
+   * Returns the full store key for a key of this view, for use in `txn`, fences and leases. If the view has indexes, a put
+   * that names this key directly rejects with RefusedError `INDEX_MISMATCH`.
    */
   keyOf(key: Key): Key extends string ? string : Uint8Array {
     return this.#format.keyOf(key) as Key extends string ? string : Uint8Array

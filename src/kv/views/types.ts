@@ -197,9 +197,9 @@ export interface Page<Entry> {
 /** Options of `view.buildIndexes()`. `timeoutMs` applies to each step separately; `signal` limits the whole call. */
 export interface BuildIndexesOptions extends WaitOptions {
   /**
-   * Also checks the indexes that are ready against the data: adds the entries that are missing after writes that
-   * bypassed the view, keeps entries from expiring before their values, and deletes those that match no value.
-   * Default: false.
+   * Also corrects the indexes that are ready: adds the entries that are missing, keeps entries from expiring before
+   * their values, and deletes those that match no value. An index whose function has changed is built again, and the
+   * processes with the earlier function are then refused. Default: false.
    */
   readonly repair?: boolean | undefined
 }
