@@ -36,6 +36,7 @@ export interface Controller {
   close(): void
 }
 
+/** @internal */
 export interface MembershipOptions extends MemberContext {
   /** The timers that the node's options specify. */
   readonly configuredTimers: PartialOptions<Timers>
@@ -64,6 +65,7 @@ export type MembershipState = 'founding' | 'joining' | 'member' | 'removed'
 const leaveTimeoutMs = 30_000
 const leavePollMs = 10
 
+/** @internal */
 export class Membership {
   readonly #options: MembershipOptions
   readonly #closing = new AbortController()

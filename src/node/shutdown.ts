@@ -47,6 +47,7 @@ const pendingCallsMs = 2000
 /** How long `close` waits for the functions of locks to respond to their signal. */
 const abortGraceMs = 250
 
+/** @internal */
 export class Shutdown {
   readonly #client: KvClient
   readonly #close: () => Promise<void>

@@ -64,6 +64,7 @@ const maxBusiestShards = 10
 /** Readings are kept at least this far apart, so that frequent ones do not make the rates erratic. */
 const minRateIntervalMs = 4000
 
+/** @internal */
 export class MemberMeter {
   readonly #context: MemberContext
   /** Rates are measured from `#baseline`. `#nextBaseline` takes its place once it is old enough. */

@@ -31,7 +31,7 @@ import { shardOfLatin1 } from '../../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'
-import { decodeRecord, RecordType, shardKeyPrefix } from './records/records.js'
+import { decodeRecord, movedGuardType, RecordType, shardKeyPrefix } from './records/records.js'
 import {
   currentOwner,
   epochAfter,
@@ -255,7 +255,7 @@ export class Moves {
   #put(shard: number, records: readonly MovedRecord[]): void {
     const { store, values, guards } = this.#options
     for (const [key, value] of records) {
-      if (key.charCodeAt(0) === RecordType.guard) {
+      if (key.charCodeAt(0) === movedGuardType) {
         guards.set(shard, guardOf(key, value))
         continue
       }
@@ -364,11 +364,11 @@ export function checkMoveStep(entry: MoveEntry, shards: number): void {
   if (action !== MoveAction.fill && action !== MoveAction.install) return
   for (const [key, value] of entry.records) {
     const type = key.charCodeAt(0)
-    if (type < RecordType.value || type > RecordType.guard)
+    if (type < RecordType.value || type > movedGuardType)
       throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
     if (type === RecordType.value && shardOfLatin1(key, 1, shards) !== shard)
       throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')
-    if (type === RecordType.guard) guardOf(key, value)
+    if (type === movedGuardType) guardOf(key, value)
     else if (value === null) continue
     else if (type === RecordType.value) readValueFields(value)
     else decodeRecord(shardKeyPrefix(shard) + key, value)

@@ -8,7 +8,7 @@ import type { KeyedRecord, StateRecord } from '../storage/state/record-table.js'
 import { isIndexKey, recordPrefixLength, valueKeyOf } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { Guards } from './guards.js'
-import { RecordType, shardKeyPrefix, shardPrefix } from './records/records.js'
+import { movedGuardType, RecordType, shardKeyPrefix, shardPrefix } from './records/records.js'
 import type { ShardCensus } from './shard-census.js'
 import type { ShardStates } from './shard-states.js'
 import type { WatchHistory } from './watch/history.js'
@@ -46,7 +46,7 @@ export class ShardExport {
 
   /** Returns the index guards that a frozen shard takes with it. */
   guards(shard: number): MovedRecord[] {
-    const type = String.fromCharCode(RecordType.guard)
+    const type = String.fromCharCode(movedGuardType)
     return this.#guards
       .covering(shard)
       .map(({ prefix, revision }) => [type + prefix, encodeGuardChange(true, revision)])

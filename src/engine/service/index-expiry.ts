@@ -72,7 +72,9 @@ export class IndexExpiry {
     const kv = this.#kv
     const revision = (await kv.get(listed, readOptions))?.revision.toString()
     if (revision === undefined) return undefined
-    const [ttlMs, renewal] = await Promise.all([kv.ttlMs(listed, readOptions), kv.get(renewalKey, readOptions)])
+    // The record of the last renewal may be in a third group. Without it, the entry only lasts for one more renewal.
+    const lastRenewal = kv.get(renewalKey, readOptions).catch(() => undefined)
+    const [ttlMs, renewal] = await Promise.all([kv.ttlMs(listed, readOptions), lastRenewal])
     const isReplaced = ttlMs === Number.POSITIVE_INFINITY || (renewal && toLatin1(renewal.value) !== revision)
     return ttlMs === undefined || isReplaced ? undefined : { ttlMs, revision }
   }

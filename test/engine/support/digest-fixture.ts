@@ -16,7 +16,7 @@ import { captureState } from '../../../src/engine/storage/state/state-capture.js
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { RecordBatch, verified } from '../../../src/engine/storage/state/stored-record.js'
 import { BarrierAction, encodeBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
-import { CommandType, encodeLeaseAction, stampEntry } from '../../../src/kv/codec/command.js'
+import { CommandType, encodeGuardChange, encodeLeaseAction, stampEntry } from '../../../src/kv/codec/command.js'
 import { encodeStep, type PrepareStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
 import { encodeDowntimeEntry } from '../../../src/kv/codec/downtime-entry.js'
 import { LeaseAction } from '../../../src/kv/codec/expiry.js'
@@ -191,6 +191,14 @@ export class RandomLog {
       ...abandon,
       ...[1, 2].map((clockMs) =>
         encodeDowntimeEntry({ stampMs: 0, downtimeMs: 1, shards: [0], clocks: new Map([['a', clockMs]]) }),
+      ),
+      ...[1, 2].map((revision) =>
+        this.#batch({
+          type: CommandType.guard,
+          shard: 0,
+          key: Buffer.from('view/'),
+          value: encodeGuardChange(true, revision),
+        }),
       ),
       this.#batch(grant),
       offer(),

@@ -7,7 +7,6 @@ import type { StandardSchema, Store, View } from '../../../src/index.js'
 import { openMemory } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
 import { sized } from '../../support/thorough.js'
-import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, outcomeOf } from './support.js'
 
 // biome-ignore lint/suspicious/noExplicitAny: the schemas are generated
@@ -36,7 +35,7 @@ const libraries: Record<string, Record<'object' | 'array' | 'convert' | 'generat
 }
 
 const stock = fc.dictionary(fc.constantFrom('tea', 'coffee'), fc.nat(), { minKeys: 1, noNullPrototype: true })
-/** A conversion is stable if it leaves its own output as it is. */
+/** A conversion is stable if it reads its own output back. Others do so only for some values, or with one codec. */
 const conversions: Record<string, { input: fc.Arbitrary<unknown>; run(value: Any): unknown; isStable?: true }> = {
   same: { input: fc.nat(), run: (value) => value, isStable: true },
   trimmed: { input: fc.constantFrom(' a', 'b'), run: (text) => text.trim(), isStable: true },
@@ -69,24 +68,19 @@ const updates: ((view: View<Any>) => Promise<unknown>)[] = [
 
 describe('a schema', () => {
   let kv: Store
-  let warnings: readonly string[]
   const test = (title: string, run: () => Promise<unknown>) =>
-    it(title, () =>
-      withWarnings('QUORATE_SCHEMA', async (collected) => {
-        await using store = await openMemory()
-        kv = store.kv
-        warnings = collected
-        await run()
-      }),
-    )
+    it(title, async () => {
+      await using store = await openMemory()
+      kv = store.kv
+      await run()
+    })
   const viewOf = (schema: StandardSchema, options = {}): View<Any> => kv.view('n/').withSchema(schema, options)
   const read = async (view: View<Any>) => (await view.get('a'))?.value
   const stored = () => read(kv.view('n/'))
-  const warned = () => new Promise(setImmediate).then(() => warnings)
   const cents = z.number().transform((euros) => euros * 100)
 
   for (const [library, { object, array, convert, generate }] of Object.entries(libraries)) {
-    test(`of ${library} reads what it validated, stores nothing stripped, and keeps untouched fields`, () =>
+    test(`of ${library} stores its output and keeps it through updates, or refuses the write`, () =>
       fc.assert(
         fc.asyncProperty(records, async ({ names, items, codec }) => {
           let ids = 0
@@ -95,20 +89,25 @@ describe('a schema', () => {
           const schema = object({ name: convert(String), id: generate(() => ++ids), items: array(item) })
           const view: View<Any> = kv.view('n/', codec).withSchema(schema)
           const input = { name: 'old', secret: 1, items: items.map((fields) => ({ ...fields, secret: { of: 2 } })) }
-          for (const update of updates) {
-            const id = ids + 1
-            await view.put('a', input)
-            const expected = { id, items: items.map((fields) => each((name) => conversions[name]!.run(fields[name]))) }
-            expect(await read(view)).to.deep.equal({ ...expected, name: 'old' })
-            expect(await read(kv.view('n/', 'text'))).to.not.include('secret')
-            const outcome = await outcomeOf(update(view))
-            expect(outcome).to.be.oneOf(
-              names.every((name) => conversions[name]!.isStable) ? ['ok'] : ['ok', 'INVALID_VALUE'],
-            )
-            expect(await read(view)).to.deep.equal({ ...expected, name: outcome === 'ok' ? 'new' : 'old' })
-            await view.update('a', (entry) => ({ ...input, id: entry!.value.id, name: 'from the input' }))
-            expect(await read(view)).to.deep.equal({ ...expected, name: 'from the input' })
+          const expected = { id: 1, items: items.map((fields) => each((name) => conversions[name]!.run(fields[name]))) }
+          await kv.delete('n/a')
+          const failure = await view.put('a', input).then(
+            () => undefined,
+            (error) => error,
+          )
+          if (failure !== undefined) {
+            expect(names.filter((name) => !conversions[name]!.isStable)).to.not.be.empty
+            expect(`${failure.code} ${failure.message}`).to.match(/^INVALID_VALUE .*`withInput`/)
+            return void expect(await kv.count()).to.equal(0)
           }
+          expect(await read(view)).to.deep.equal({ ...expected, name: 'old' })
+          for (const update of updates) await update(view)
+          expect(await read(view)).to.deep.equal({ ...expected, name: 'new' })
+          const plain = kv.view('m/', codec)
+          expect(await read(kv.view('n/', codec))).to.deep.equal(
+            await plain.update('a', () => ({ ...expected, name: 'new' })).then((entry) => entry!.value),
+          )
+          await plain.delete('a')
         }),
         { numRuns: sized(20, 60) },
       ))
@@ -127,7 +126,45 @@ describe('a schema', () => {
       }
       expect(await stored()).to.deep.equal({ name: 'new', password: 'hash 1' })
       expect(await form.indexes.password.get('hash 1')).to.include({ key: 'a' })
-      expect(await warned()).to.deep.equal([])
+    })
+
+    test(`of ${library} refuses every update that would drop a stored field, until an upgrade removes it`, async () => {
+      const schema = object({ name: convert(String), items: array(object({ n: convert(Number) })) })
+      const view = viewOf(schema)
+      const conditional: typeof updates = [
+        async (view) => view.put('a', renamed(await view.get('a')), { ifVersion: (await view.get('a'))!.version }),
+        async (view) => view.put('a', renamed(await view.get('a')), { ifRevision: (await view.get('a'))!.revision }),
+        (view) => view.transaction(async (within) => within.put('a', renamed((await collect(within.scan()))[0]))),
+        (view) => view.update('a', () => ({ name: 'new', items: [{ n: 1 }] })),
+      ]
+      const [known, updated] = ['old', 'new'].map((name) => ({ name, items: [{ n: 1 }] }))
+      for (const [path, value] of [
+        ['value.phone', { ...known, phone: null }],
+        ['value.items[].unit', { ...known, items: [{ n: 1, unit: 'kg' }] }],
+      ] as const)
+        for (const update of [...updates, ...conditional]) {
+          await kv.view('n/').put('a', value)
+          const { code, message } = await failureOf(update(view))
+          expect([code, await stored()]).to.deep.equal(['INVALID_VALUE', value])
+          expect(message).to.include(path).and.include('`looseObject`').and.include('`upgrade`')
+          await update(
+            viewOf(schema, {
+              upgrade: ({ name, items }: Any) => ({
+                name,
+                phone: undefined,
+                items: items.map(({ n }: Any) => ({ n })),
+              }),
+            }),
+          )
+          expect(await stored()).to.deep.equal(updated)
+        }
+      await view.update('a', (entry) => ({ ...entry!.value, isAdmin: true }))
+      expect(await stored()).to.deep.equal(updated)
+      for (const replace of [() => view.put('a', known), () => view.transaction((within) => within.put('a', known))]) {
+        await kv.view('n/').put('a', { ...known, phone: 1 })
+        await replace()
+        expect(await stored()).to.deep.equal(known)
+      }
     })
 
     test(`of ${library} is refused if each read would differ, but may have the time as a default`, async () => {
@@ -137,7 +174,7 @@ describe('a schema', () => {
         for (let round = 0; round < 10; round++)
           expect(await outcomeOf(view.put('a', { at: 0 }))).to.equal('INVALID_VALUE')
       }
-      const view = viewOf(object({ at: generate(() => Date.now()), price: convert(conversions.cents!.run) }))
+      const view = viewOf(object({ at: generate(() => Date.now()), price: convert(Number) }))
       for (let round = 0; round < 10; round++) {
         await view.put('a', { price: 1 })
         expect(await stored()).to.have.keys('at', 'price')
@@ -145,82 +182,21 @@ describe('a schema', () => {
     })
   }
 
-  test('warns once that it stores its input, also if it is declared for each call', async () => {
-    await viewOf(z.object({ name: z.string().trim() })).put('a', { name: ' a', other: 1 })
-    expect(await warned()).to.deep.equal([])
-    for (const price of [1, 2]) await viewOf(z.object({ price: cents })).put('a', { price })
-    expect(await warned()).to.have.length(1)
-    expect(warnings[0]).to.match(/"n\/".*input is stored.*withInput/)
+  test('runs twice for a put, and only on that value', async () => {
+    const seen: string[] = []
+    const hashed = viewOf(z.object({ password: z.string().transform((text) => `#${seen.push(text)}`) }))
+    expect((await failureOf(hashed.put('a', { password: 'clear' }))).message).to.match(/value\.password.*`withInput`/)
+    expect([seen, await kv.count()]).to.deep.equal([['clear', '#1'], 0])
   })
 
-  test('keeps the fields that it renames or that equal a default, and not those that it drops or overwrites', async () => {
-    const schema = z
-      .looseObject({ euros: z.number().default(0), plan: z.string().default('free') })
-      .transform(({ euros, token: _token, ...rest }) => ({ ...rest, cents: euros * 100, isAdmin: false }))
-    await viewOf(schema).put('a', { euros: 2, plan: 'free', token: 'secret', isAdmin: true })
-    expect(await stored())
-      .to.include({ euros: 2, plan: 'free' })
-      .and.not.have.any.keys('token', 'isAdmin')
-    expect((await failureOf(viewOf(schema).update('a', renamed))).message).to.include('value.cents')
+  test('reads the input that an earlier release has stored, and does not convert it twice', async () => {
+    await kv.view('n/').put('a', { price: 2 })
+    const view = viewOf(z.object({ name: z.string().optional(), price: cents }))
+    for (const update of updates) expect(await outcomeOf(update(view))).to.equal('INVALID_VALUE')
+    expect(await read(view)).to.deep.equal({ price: 200 })
   })
 
-  test('keeps a renamed field that equals its default, and the items that it filters out', async () => {
-    const item = z.object({ title: z.string(), note: z.string().optional(), isHidden: z.boolean() })
-    const schema = z
-      .object({
-        code: z.enum(['EUR', 'USD']).default('EUR'),
-        on: z.boolean().default(true),
-        euros: z.number().default(2),
-        items: z.array(item),
-        price: cents,
-      })
-      .transform(({ code, on, euros, items, price }) => ({
-        currency: code,
-        isOn: on,
-        fee: euros * 100,
-        price,
-        items: items.filter(({ isHidden }) => !isHidden),
-      }))
-    const items = [
-      { title: 'draft', isHidden: true },
-      { title: 'public', note: 'new', isHidden: false },
-    ]
-    const input = { code: 'EUR', on: true, euros: 2, price: 1, items }
-    await viewOf(schema).put('a', input)
-    expect(await stored()).to.deep.equal(input)
-  })
-
-  test('needs no trial for each field that it renames', async () => {
-    let calls = 0
-    const input = Object.fromEntries(Array.from({ length: 30 }, (_, at) => [`field ${at}`, at]))
-    const schema = z.record(z.string(), z.number()).transform((fields) => ++calls && Object.values(fields))
-    await viewOf(schema).put('a', input)
-    expect(calls).to.be.below(6)
-  })
-
-  test('warns if it inserts the time in seconds at each read', async () => {
-    const seconds = Math.ceil(Date.now() / 1000) + 0.9
-    const schema = z.object({ at: z.number().default(() => seconds) })
-    await Promise.all(
-      [viewOf(schema), kv.view('m/').withSchema(schema.transform(({ at }) => ({ time: at })))].map((view) =>
-        view.put('a', {}),
-      ),
-    )
-    expect(await warned()).to.have.length(1)
-    expect(warnings[0]).to.include('"m/" seems to insert the current time')
-  })
-
-  test('strips a large value with a bounded number of validations', async () => {
-    let calls = 0
-    const schema = z.record(z.string(), z.object({ n: z.number() })).transform((all) => ++calls && Object.entries(all))
-    const input = (extra: object) =>
-      Object.fromEntries(Array.from({ length: 2000 }, (_, n) => [`k${n}`, { n, ...extra }]))
-    await viewOf(schema).put('a', input({ secret: 1 }))
-    expect(await stored()).to.deep.equal(input({}))
-    expect(calls).to.be.below(100)
-  })
-
-  test('keeps the content of private fields and closures', async () => {
+  test('refuses an output whose content may be in private fields or closures, but not any other instance', async () => {
     class Shelf {
       readonly kind = 'shelf'
       readonly #count
@@ -231,52 +207,56 @@ describe('a schema', () => {
         return this.#count
       }
     }
-    for (const wrap of [(count = 0) => new Shelf(count), (count = 0) => ({ count: () => count })]) {
-      const view = viewOf(z.object({ n: z.number().optional() }).transform(({ n }) => wrap(n)))
-      await view.put('a', { n: 3, secret: 1 })
-      expect([(await read(view)).count(), await stored()]).to.deep.equal([3, { n: 3 }])
+    class Open {
+      constructor(readonly n = 0) {}
     }
+    const put = (wrap: (count?: number) => unknown) =>
+      outcomeOf(
+        viewOf(z.object({ n: z.number().optional() }).transform(({ n }) => wrap(n))).put('a', { n: 3, secret: 1 }),
+      )
+    for (const wrap of [(count = 0) => new Shelf(count), (count = 0) => ({ count: () => count })])
+      expect(await put(wrap)).to.equal('INVALID_VALUE')
+    expect([await put((n) => new Open(n)), await stored()]).to.deep.equal(['ok', { n: 3 }])
   })
 
-  test('refuses content that JSON loses in an unchecked field, and warns of a change of type', async () => {
+  test('refuses content that JSON changes in an unchecked field', async () => {
     const view = viewOf(z.looseObject({}))
-    for (const lost of [new Map([[1, 2]]), new Set([1]), Number.NaN, Promise.resolve(1), /a/, new Error('a')])
-      expect((await failureOf(view.put('a', { list: [lost] }))).message).to.include('value.list[0] is ')
+    for (const lost of [
+      new Map([[1, 2]]),
+      new Set([1]),
+      Number.NaN,
+      Promise.resolve(1),
+      /a/,
+      new Error('a'),
+      new Date(0),
+    ])
+      expect((await failureOf(view.put('a', { list: [lost] }))).message).to.match(/value\.list\[0?\] /)
     await view.put('a', { zero: -0, absent: undefined, bare: Object.create(null) })
-    expect(await warned()).to.deep.equal([])
-    await view.put('a', { at: new Date(0) })
-    expect(await warned()).to.have.length(1)
   })
 
-  test('refuses a copied field after a scan, under a condition and in a moved item, but no new input', async () => {
-    const view = viewOf(z.object({ prices: z.array(cents) }))
+  test('refuses a field that withInput would convert again, also in a moved item, but no new input', async () => {
+    const view = viewOf(z.object({ prices: z.array(z.number()) })).withInput(z.object({ prices: z.array(cents) }))
     await view.put('a', { prices: [1, 2] })
     const { value, revision, version } = (await view.get('a'))!
     for (const write of [
       () => view.put('a', value, { ifRevision: revision }),
-      () => view.put('a', value, { ifVersion: version }),
-      () => view.transaction(async (within) => within.put('a', (await collect(within.scan()))[0]!.value)),
       () => view.update('a', (entry) => ({ prices: entry!.value.prices.slice(1) })),
     ])
       expect(await outcomeOf(write())).to.equal('INVALID_VALUE')
     expect(await outcomeOf(view.put('a', value, { ifVersion: 9 }))).to.equal('CONDITION_FAILED')
     await view.put('a', { prices: [3] }, { ifVersion: version })
-    await view.put('a', await read(view))
-    await view.update('a', () => ({ prices: [3e4] }))
-    await view.transaction((within) => within.put('a', { prices: [3e6] }))
-    expect(await read(view)).to.deep.equal({ prices: [3e8] })
+    await view.update('a', () => ({ prices: [4] }))
+    await view.transaction((within) => within.put('a', { prices: [400] }))
+    expect(await read(view)).to.deep.equal({ prices: [40_000] })
   })
 
   test('lets a computed field follow its sources', async () => {
-    for (const [price, factor] of [
-      [z.number(), 1],
-      [cents, 100],
-    ] as const) {
-      const view = viewOf(z.object({ price, n: z.number() }).transform((row) => ({ ...row, total: row.price * row.n })))
-      await view.put('a', { price: 2, n: 1 })
-      await view.update('a', (entry) => ({ ...entry!.value, price: entry!.value.price / factor, n: 3 }))
-      expect((await read(view)).total).to.equal(6 * factor)
-    }
+    const view = viewOf(
+      z.object({ price: z.number(), n: z.number() }).transform((row) => ({ ...row, total: row.price * row.n })),
+    )
+    await view.put('a', { price: 2, n: 1 })
+    await view.update('a', (entry) => ({ ...entry!.value, n: 3 }))
+    expect(await stored()).to.deep.equal({ price: 2, n: 3, total: 6 })
   })
 
   test('refuses an asynchronous upgrade or codec, and a wrong order of declarations', async () => {

@@ -4,8 +4,7 @@ import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { listIndexes } from '../../../src/kv/views/stored-indexes.js'
 import { simulate } from '../../queue/support/simulation.js'
-import { withWarnings } from '../../support/warnings.js'
-import { collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
+import { bypassing, collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 
 const oldOf = (kv: Store, prefix = 'n/') => kv.view<number>(prefix).withIndex('sign', (value) => value >= 0)
 const newOf = (kv: Store, prefix = 'n/', onIndex = () => {}) =>
@@ -71,7 +70,7 @@ describe('a build', () => {
       await fill(oldOf(kv), 100)
       await oldOf(kv).put('copy', 1)
       await failureOf(newOf(kv).buildIndexes())
-      expect(await statesOf(kv)).to.deep.equal(['provisional', 'failed'])
+      expect(await statesOf(kv)).to.deep.equal(['ready', 'failed'])
       await oldOf(kv)
         .withIndex('value', (value) => value)
         .buildIndexes()
@@ -86,7 +85,9 @@ describe('a build', () => {
       const lease = kv.lease({ ttlMs: 5000 })
       await view.put('3', 3, { lease })
       const permanent = { ttlMs: Number.POSITIVE_INFINITY }
-      await Promise.all([kv.touch('n/0', permanent), kv.touch('n/1', { ttlMs: 500_000 }), kv.touch('n/3', permanent)])
+      await bypassing(kv, 'n/', () =>
+        Promise.all([kv.touch('n/0', permanent), kv.touch('n/1', { ttlMs: 500_000 }), kv.touch('n/3', permanent)]),
+      )
       await view.buildIndexes({ repair: true })
       await lease.revoke()
       await runtime.sleep(100_000)
@@ -95,99 +96,166 @@ describe('a build', () => {
     }))
 })
 
-describe('the first write to a view', () => {
-  it('locks out no older release, and its unique index still refuses duplicates of what that release writes', () =>
+describe('an empty view', () => {
+  it('is built by its first put, which runs once, and not by a delete or a lookup', () =>
     simulate(async ({ kv }) => {
-      const view = newOf(kv)
-      await view.put('a', -1)
-      await oldOf(kv).put('b', -2)
-      expect((await failureOf(view.indexes.value.get(-2))).message).to.include('does not declare it')
-      expect(await failureOf(view.put('c', -2))).to.include({ code: 'NOT_UNIQUE', holder: 'b' })
-      await view.put('c', -3)
-      await fill(kv.view('n/'), 10_000)
-      expect(await outcomeOf(view.put('d', -4))).to.equal('INDEX_NOT_READY')
-      await view.put('c', -3)
+      await newOf(kv).delete('a')
+      expect(await newOf(kv).indexes.value.get(1)).to.equal(undefined)
+      expect(await kv.count()).to.equal(0)
+      let runs = 0
+      await newOf(kv, 'm/').transaction((view) => view.put('a', ++runs))
+      await newOf(kv).put('a', 1)
+      expect([runs, await statesOf(kv)]).to.deep.equal([1, Array(4).fill('ready')])
+      expect(await outcomeOf(oldOf(kv).put('b', 2))).to.equal('INDEX_MISMATCH')
+    }))
+
+  it('gains a new index without a build, also after a lookup', () =>
+    simulate(async ({ kv }) => {
+      await oldOf(kv).put('a', 1)
+      await oldOf(kv).delete('a')
+      expect(await newOf(kv).indexes.value.count()).to.equal(0)
+      await newOf(kv).put('a', 1)
+      expect(await outcomeOf(newOf(kv).put('b', 1))).to.equal('NOT_UNIQUE')
+    }))
+
+  it('lets one of many first puts from several processes have a unique key, also after it was destroyed', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      const stores = [kv, connect(runtime), connect(runtime)]
+      for (let round = 0; round < 5; round++) {
+        const puts = Array.from({ length: 30 }, (_, at) => outcomeOf(newOf(stores[at % 3]!).put(`${at}`, at >> 1)))
+        expect(await Promise.all(puts)).to.have.members([...Array(15).fill('ok'), ...Array(15).fill('NOT_UNIQUE')])
+        expect(await newOf(kv).indexes.sign.count()).to.equal(15)
+        await newOf(kv).destroy()
+      }
     }))
 })
 
-describe('a unique index that has been built', () => {
-  const usersOf = (kv: Store) =>
-    kv.view<{ email: string }>('users/').withUniqueIndex('email', ({ email }) => email.toLowerCase())
-  const signUp = (kv: Store, key: string, email = 'ada') => outcomeOf(usersOf(kv).put(key, { email }))
-
-  it('works in every process after a clear, beside a counter', () =>
-    simulate(async ({ kv, connect, runtime }) => {
-      await usersOf(connect(runtime)).buildIndexes()
-      await kv.clear({ prefix: 'users/' })
-      await kv.increment('users/last-id')
-      expect(await usersOf(kv).indexes.email.get('ada')).to.equal(undefined)
-      expect([await signUp(kv, '1'), await signUp(kv, '2')]).to.deep.equal(['ok', 'NOT_UNIQUE'])
-      await usersOf(kv).buildIndexes()
-      expect(await usersOf(kv).indexes.email.get('ada')).to.include({ key: '1' })
-    }))
-
-  it('covers the values that were loaded after a clear, in a process that has seen it built', () =>
-    simulate(async ({ kv, connect, runtime }) => {
-      await usersOf(kv).buildIndexes()
-      await connect(runtime).clear({ prefix: '' })
-      await kv.view('users/').put('loaded', { email: 'ada' })
-      expect([await signUp(kv, '1'), await signUp(kv, '1', 'bob')]).to.deep.equal(['NOT_UNIQUE', 'ok'])
-      expect(await signUp(connect(runtime), '2')).to.equal('NOT_UNIQUE')
-      expect(await outcomeOf(usersOf(kv).indexes.email.get('ada'))).to.equal('INDEX_NOT_READY')
-    }))
-
-  const events: Record<string, [(kv: Store) => Promise<unknown>, string]> = {
-    'a clear and a load': [
-      (kv) => kv.clear({ prefix: 'users/' }).then(() => kv.view('users/').put('loaded', { email: 'eve' })),
-      'NOT_UNIQUE',
-    ],
-    'a large import': [
-      (kv) => fill(kv.view('users/old '), 10_001).then(() => resetIndexes(kv, Buffer.from('users/'), {})),
-      'NOT_UNIQUE',
-    ],
-    'a drop': [(kv) => usersOf(kv).dropIndex('email'), 'ok'],
+describe('a unique index that is not built', () => {
+  const events: Record<string, (kv: Store) => Promise<unknown>> = {
+    'a clear and a load': (kv) => kv.clear({ prefix: 'n/' }).then(() => kv.view('n/').put('first', 1)),
+    'an import': (kv) => resetIndexes(kv, Buffer.from('n/'), {}).then(() => kv.view('n/').put('loaded', 7)),
+    'a drop': (kv) => newOf(kv).dropIndex('value'),
+    'a repair that has found a duplicate': async (kv) => {
+      await bypassing(kv, 'n/', () => kv.view('n/').put('copy', 1))
+      expect(await outcomeOf(newOf(kv).buildIndexes({ repair: true }))).to.equal('NOT_UNIQUE')
+      await oldOf(kv).put('copy', 9)
+    },
   }
-  for (const [name, [event, second]] of Object.entries(events))
-    it(`warns once that it is incomplete after ${name}, and refuses no right write`, () =>
-      withWarnings('QUORATE_INDEX', (warnings) =>
-        simulate(async ({ kv, connect, runtime }) => {
-          const operator = connect(runtime)
-          await signUp(operator, 'first', 'bob')
-          await event(operator)
-          expect([await signUp(kv, '1'), await signUp(kv, '2')]).to.deep.equal(['ok', second])
-          expect(warnings).to.have.length(1)
-          expect(warnings[0]).to.include('can create duplicates')
-        }),
-      ))
+  for (const [name, event] of Object.entries(events))
+    it(`refuses lookups and new keys after ${name}, but no other write`, () =>
+      simulate(async ({ kv, connect, runtime }) => {
+        const view = newOf(kv)
+        await view.put('first', 1)
+        await event(connect(runtime))
+        for (const call of [() => view.indexes.value.get(1), () => view.put('a', 2), () => view.increment('first')])
+          expect(await outcomeOf(call())).to.equal('INDEX_NOT_READY')
+        await view.put('first', 1)
+        await view.delete('a')
+        await view.buildIndexes()
+        expect([await outcomeOf(view.put('a', 1)), await outcomeOf(view.put('a', 2))]).to.deep.equal([
+          'NOT_UNIQUE',
+          'ok',
+        ])
+      }))
 
-  it('reads the view once for a burst of writes after an import', () =>
+  it('refuses new keys while its build is running', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      await fill(oldOf(kv), 600)
+      const build = newOf(connect(runtime, { faults: { minimumDelayMs: 100, maximumDelayMs: 100 } })).buildIndexes()
+      await runtime.sleep(2000)
+      expect(await outcomeOf(newOf(kv).put('copy', 99))).to.equal('INDEX_NOT_READY')
+      await build
+    }))
+})
+
+describe('a changed function', () => {
+  let calls = 0
+  const exact = (email: string) => ++calls && email
+  const reformatted = (text: string) => ++calls && text
+  const lowerCase = (email: string) => ++calls && email.toLowerCase()
+  const usersOf = (kv: Store, keyOf: (email: string) => unknown) =>
+    kv.view<string>('users/').withUniqueIndex('email', keyOf as typeof String)
+  const scans = async (view: { buildIndexes(): Promise<void> }) => {
+    calls = 0
+    await view.buildIndexes()
+    return calls > 0
+  }
+  const outcomesOf = async (view: ReturnType<typeof usersOf>) => [
+    await outcomeOf(view.indexes.email.get('ada')),
+    await outcomeOf(view.indexes.email.count()),
+    await outcomeOf(view.put('ada', 'Ada')),
+  ]
+  const [working, refused] = ['ok', 'INDEX_MISMATCH'].map((outcome) => Array(3).fill(outcome))
+
+  it('costs one scan if it was only reformatted, and both go on working', () =>
     simulate(async ({ kv }) => {
-      let calls = 0
-      const view = newOf(kv, 'n/', () => calls++)
-      await view.buildIndexes()
-      await fill(kv.view('n/'), 200)
-      await resetIndexes(kv, Buffer.from('n/'), {})
-      const outcomes = await Promise.all(
-        Array.from({ length: 100 }, (_, at) => outcomeOf(view.put(`+${at}`, 150 + at))),
-      )
-      expect(outcomes).to.deep.equal([...Array(50).fill('NOT_UNIQUE'), ...Array(50).fill('ok')])
-      expect(calls).to.be.below(1500)
+      const [before, after] = [usersOf(kv, exact), usersOf(kv, reformatted)]
+      await before.put('ada', 'Ada')
+      await before.put('gone', 'leftover')
+      await kv.delete('users/gone')
+      await before.put('gone', 'back')
+      expect([await scans(before), await scans(after), await scans(after)]).to.deep.equal([false, true, false])
+      expect([await outcomesOf(before), await outcomesOf(after)]).to.deep.equal([working, working])
+    }))
+
+  it('is refused in every process, until a repair refuses the earlier one instead', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      const [before, after] = [usersOf(kv, exact), usersOf(connect(runtime), lowerCase)]
+      await before.put('ada', 'Ada')
+      for (let start = 0; start < 2; start++) {
+        const { code, message } = await failureOf(usersOf(connect(runtime), lowerCase).buildIndexes())
+        expect(`${code} ${message}`).to.match(/^INDEX_MISMATCH .*"users\/ada".*new name.*repair/)
+      }
+      expect([await outcomesOf(before), await outcomesOf(after)]).to.deep.equal([working, refused])
+      await after.buildIndexes({ repair: true })
+      expect([await outcomesOf(before), await outcomesOf(after)]).to.deep.equal([refused, working])
+      expect(await after.indexes.email.get('ada')).to.include({ key: 'ada' })
+      expect(await storedEntries(kv, 'users/')).to.have.length(1)
+      expect(await outcomeOf(before.buildIndexes())).to.equal('INDEX_MISMATCH')
+      await before.delete('ada')
+      await before.buildIndexes()
+      expect(await outcomesOf(before)).to.deep.equal(working)
+    }))
+
+  it('is noticed at a rollback, if it agreed with the values when it was deployed', () =>
+    simulate(async ({ kv }) => {
+      await usersOf(kv, exact).put('ada', 'ada')
+      await usersOf(kv, lowerCase).buildIndexes()
+      await usersOf(kv, lowerCase).put('eve', 'Eve')
+      expect(await outcomeOf(usersOf(kv, exact).buildIndexes())).to.equal('INDEX_MISMATCH')
+    }))
+
+  it('lets the earlier one build the index again after a repair has failed', () =>
+    simulate(async ({ kv }) => {
+      for (const email of ['Ada', 'ada']) await usersOf(kv, exact).put(email, email)
+      expect(await outcomeOf(usersOf(kv, lowerCase).buildIndexes({ repair: true }))).to.equal('NOT_UNIQUE')
+      await usersOf(kv, exact).buildIndexes()
+      expect(await keysOf(usersOf(kv, exact).indexes.email.scan())).to.deep.equal(['Ada', 'ada'])
+    }))
+
+  it('passes over the values that only another release can read', () =>
+    simulate(async ({ kv }) => {
+      await usersOf(kv, exact).put('number', 7 as never)
+      await usersOf(kv, lowerCase).buildIndexes()
+      expect(await outcomeOf(usersOf(kv, exact).put('copy', 7 as never))).to.equal('NOT_UNIQUE')
     }))
 })
 
 describe('deleting views', () => {
   it('removes all indexes under a prefix, and none of a view that reaches beyond it', () =>
     simulate(async ({ kv }) => {
-      for (const prefix of ['t/ab/', 't/']) await newOf(kv, prefix).buildIndexes()
-      await fill(newOf(kv, 't/ab/'), 3)
-      const before = await collect(kv.scan())
-      for (const prefix of ['t/a/users/', 't/a/é/']) await fill(newOf(kv, prefix), 50)
-      await kv.put('t/a/users/7', 'unreadable')
+      for (const prefix of ['t/ab/', 't/a/users/', 't/a/é/']) await fill(newOf(kv, prefix), prefix === 't/ab/' ? 3 : 50)
+      await bypassing(kv, 't/a/users/', () => kv.put('t/a/users/7', 'unreadable'))
+      await kv
+        .view('t/', 'text')
+        .withIndex('none', () => undefined)
+        .buildIndexes()
+      const before = (await collect(kv.scan())).filter(({ key }) => !Buffer.from(key).includes('t/a/'))
       expect(await kv.view('t/a/').destroy()).to.equal(100)
       expect(await collect(kv.scan())).to.deep.equal(before)
       await kv.clear({ gte: 't/ab/', lte: 't/ab/9' })
       await kv.clear({ prefix: 't/', limit: 0 })
-      expect(await statesOf(kv)).to.have.length(4)
+      expect(await statesOf(kv)).to.have.length(3)
       expect(await kv.clear({ prefix: 'x'.repeat(4096) })).to.equal(0)
     }))
 

@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { openMemory } from '../../../src/testing/index.js'
 import { sized } from '../../support/thorough.js'
 import { withWarnings } from '../../support/warnings.js'
-import { collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
+import { bypassing, collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 
 describe('an index function', () => {
   it('keeps the default of its second parameter, and gets the key if it declares or forwards it', () =>
@@ -38,6 +38,7 @@ describe('an index function', () => {
       const plain = store.kv.view('n/')
       const view = plain.withUniqueIndex('faulty', indexKeyOf as () => number)
       for (let round = 0; round < 20; round++) expect((await failureOf(view.put('a', {}))).message).to.include(reason)
+      await plain.dropIndex('faulty')
       await plain.put('a', {})
       expect((await failureOf(view.buildIndexes())).message).to.include(reason)
       expect(await storedEntries(store.kv, 'n/')).to.deep.equal([])
@@ -89,8 +90,12 @@ describe('the work of an index', () => {
         transaction: () => view.transaction((within) => collect(within.indexes.seat.scan())),
         'own writes': () =>
           view.transaction((within) => fill(within, 0).then(() => collect(within.indexes.seat.scan()))),
-        'taking leftovers': () => fill(plain, entries).then(() => fill(view, 0, 'other')),
-        repair: () => fill(plain, 2 * entries, 'other').then(() => view.buildIndexes({ repair: true })),
+        'taking leftovers': () =>
+          bypassing(store.kv, 'n/', () => fill(plain, entries)).then(() => fill(view, 0, 'other')),
+        repair: () =>
+          bypassing(store.kv, 'n/', () => fill(plain, 2 * entries, 'other')).then(() =>
+            view.buildIndexes({ repair: true }),
+          ),
         clear: () => view.clear(),
       }
       for (const [name, step] of Object.entries(steps)) {

@@ -6,7 +6,7 @@ import { ModelKV } from '../../../src/testing/index.js'
 import { simulate } from '../../queue/support/simulation.js'
 import { fc } from '../../support/fast-check.js'
 import { sized } from '../../support/thorough.js'
-import { collect, failureOf, gate, keysOf, storedEntries, useStores } from './support.js'
+import { bypassing, collect, failureOf, gate, keysOf, storedEntries, useStores } from './support.js'
 
 interface User {
   readonly email?: string
@@ -270,7 +270,7 @@ describe('indexes', () => {
     ] as const) {
       const error = await failureOf(users.put('a', value as User))
       expect([error.code, /"email"/.test(error.message)]).to.deep.equal([code, true])
-      await local.put(users.keyOf('a'), JSON.stringify(value))
+      await bypassing(local, prefix, () => local.put(users.keyOf('a'), JSON.stringify(value)))
       await users.put('a', { email: 'x' })
       await users.delete('a')
     }
@@ -332,9 +332,8 @@ describe('indexes', () => {
           while (!isDone) {
             const number = writes++
             const key = `${(number * 37) % 250}`
-            await (number % 5 === 0
-              ? others.delete(key)
-              : others.put(key, { email: `new ${number}`, city: `${number}` }))
+            if (number % 5 === 0) await others.delete(key)
+            else await others.update(key, (user) => ({ ...user?.value, city: `${number}` }))
           }
         }
         await Promise.all([write(), write(), write(), run().finally(() => (isDone = true))])
@@ -359,7 +358,7 @@ describe('indexes', () => {
       expect(await failureOf(users.buildIndexes())).to.include({ code: 'NOT_UNIQUE', holder: '1' })
       expect(await codeOf(users.indexes.email.get('1'))).to.equal('INDEX_NOT_READY')
       await users.delete('copy')
-      expect(await codeOf(users.put('another', { email: '1' }))).to.equal('NOT_UNIQUE')
+      expect(await codeOf(users.put('another', { email: '1' }))).to.equal('INDEX_NOT_READY')
       await users.buildIndexes()
       await checkIndexes(local, prefix)
     })
@@ -422,7 +421,7 @@ describe('indexes', () => {
       await fill(users, 3)
       await users.buildIndexes()
       await local.delete(users.keyOf('0'))
-      await local.view<User>(prefix).put('1', { email: 'new', city: 'new' })
+      await bypassing(local, prefix, () => local.view<User>(prefix).put('1', { email: 'new', city: 'new' }))
       expect(await users.indexes.email.get('1')).to.equal(undefined)
       expect(await keysOf(users.indexes.city.scan({ limit: 1 }))).to.deep.equal(['2'])
       await users.buildIndexes()

@@ -35,7 +35,7 @@ describe('indexes for operators', () => {
       await old.buildIndexes()
       await until(async () => (await httpOf(node, '/')).text.includes('failed: no build is running'))
       await old.put('a', 1)
-      const failure = 'a process that does not declare it has written the view'
+      const failure = 'a write that does not maintain it has changed the view'
       expect((await indexes()).out).to.equal(
         `<b>/  old (secondary)  ready\n<b>/  new (secondary)  failed: ${failure}\n`,
       )
@@ -52,7 +52,7 @@ describe('indexes for operators', () => {
       for (const prefix of [...tenants, ...others]) {
         const view = oldOf(prefix).withUniqueIndex('new', (value) => value)
         await view.buildIndexes()
-        await view.put('a', 1)
+        if (prefix !== others[0]) await view.put('a', 1)
       }
       expect((await indexes('--json')).out.trim().split('\n')).to.have.length(84)
       expect((await indexes("'t/{é1}'")).out)

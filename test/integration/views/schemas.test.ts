@@ -41,15 +41,14 @@ describe('typed views', () => {
         expect(await outcomeOf(view.get('a'))).to.equal('UNREADABLE_VALUE')
       })
 
-    it('convert a value once, and have the types of the input and the output', async () => {
-      const cents = base().withSchema(z.number().transform((price) => price * 100))
-      await cents.put('a', 2)
-      expect(await cents.get('a')).to.include({ value: 200 })
-      const lengths = cents.withSchema(z.string().transform((text) => text.length))
-      await lengths.put('a', 'abc')
-      expect((await lengths.get('a'))!.value.toFixed()).to.equal('3')
-      // @ts-expect-error: the input is a string
-      await failureOf(lengths.put('a', 3))
+    it('have the types of the input and the output, and are replaced by a later schema', async () => {
+      const counts = base()
+        .withSchema(z.string())
+        .withSchema(z.union([z.string(), z.number()]).transform(Number))
+      await counts.put('a', '3')
+      expect((await counts.get('a'))!.value.toFixed()).to.equal('3')
+      // @ts-expect-error: the input is a string or a number
+      await failureOf(counts.put('a', true))
       await base()
         .withSchema(z.object({ note: z.string().optional() }))
         .put('a', { note: undefined })
@@ -129,6 +128,7 @@ describe('typed views', () => {
     )
     expect(await outcomeOf(base('msgpack').put('b', { map: new Map() }))).to.equal('INVALID_VALUE')
     expect(await outcomeOf(base('msgpack').increment('b'))).to.equal('INVALID_ARGUMENT')
+    await view.dropIndex('at')
     await base().put('b', {})
     expect(await outcomeOf(base('msgpack').get('b'))).to.equal('UNREADABLE_VALUE')
   })

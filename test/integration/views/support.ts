@@ -3,6 +3,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { openLocal, type Store } from '../../../src/index.js'
+import { guardsOf } from '../../../src/kv/index-guards.js'
 import { TestCluster } from '../../support/cluster.js'
 import { collect } from '../transactions/support.js'
 
@@ -52,3 +53,11 @@ export const outcomeOf = (call: Promise<unknown>): Promise<string> =>
     () => 'ok',
     ({ code }) => code,
   )
+
+/** Makes plain writes to an indexed view, as a process of 0.4.0 can. */
+export async function bypassing(kv: Store, prefix: string, write: () => Promise<unknown>): Promise<void> {
+  const guard = { prefix: Buffer.from(prefix).toString('latin1'), revision: 0 }
+  await guardsOf(kv)!({ ...guard, revision: Number.MAX_SAFE_INTEGER }, false, {})
+  await write()
+  await guardsOf(kv)!(guard, true, {})
+}

@@ -396,15 +396,32 @@ describe('a job over orders', () => {
     expect(() => toKv(view, { mode: 'merge', prefix: [2] })).to.throw('replace')
   })
 
-  it('warns about the indexes of an enclosing or an enclosed view', async () => {
-    await own.store.kv
-      .view<number>('all/days/')
-      .withIndex('count', (count) => count)
-      .buildIndexes()
-    for (const prefix of ['all/days/1/', 'all/'])
-      expect((await run('length', toKv(own.store.kv.view(prefix), replace))).warnings).to.match(
-        /indexes of the view "all\/days\/"/,
+  it('refuses an output that would bypass the indexes of an enclosing or an enclosed view, before it writes', async () => {
+    const { kv } = own.store
+    const indexed = (prefix: string) => kv.view<number>(prefix).withIndex('count', (count) => count)
+    await indexed('all/days/').put('1/old', 1)
+    await indexed('some/a').put('old', 1)
+    await kv.view('some/').put('old', 1)
+    for (const [output, view] of [
+      ['all/days/1/', 'all/days/'],
+      ['some/', 'some/a'],
+    ] as const) {
+      expect(String(await failureOf(run('length', toKv(kv.view(output), replace))))).to.include(
+        `index "count" of the view "${view}"`,
       )
+      expect(await kv.view(output).get('old')).to.include({ value: 1 })
+    }
+    const raw = await failureOf(run('length', toKv({ prefix: 'all/days/raw/' })))
+    expect(String(raw)).to.include('index "count" of the view "all/days/"')
+    expect((await run('length', toKv(kv.view('all/'), { mode: 'merge' }))).warnings).to.deep.equal([])
+  })
+
+  it('deletes nothing from a view whose unique index is not built', async () => {
+    const plain = own.store.kv.view<string>('unbuilt/').withKeyParts()
+    await plain.put([1, 'bob'], 'old')
+    const view = plain.withUniqueIndex('code', (code) => code)
+    expect(await failureOf(run('daily', toKv(view, replace), { day: 2, code: 'new' }))).to.match(/has not been built/)
+    expect(await collect(plain.values())).to.deep.equal(['old'])
   })
 
   it('warns about a condition only if the cells show that it means something else', async () => {

@@ -278,6 +278,7 @@ describe('ClusterMap', () => {
       null,
       ['n0'],
       [['n1', [0, 1]]],
+      1,
     ]
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
@@ -299,9 +300,9 @@ describe('ClusterMap', () => {
         1,
         // Its nodes ask for no more groups than there are.
         null,
-        ...plain.slice(-6, -2),
+        ...plain.slice(-7, -3),
         ['n0', 'n2'],
-        plain.at(-1),
+        ...plain.slice(-2),
         'of all',
         ['more'],
       ],

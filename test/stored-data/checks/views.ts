@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { pagers, schemaViews, show, showAll, views } from '../../../scripts/fixtures/declarations.js'
 import { UniqueIndexError } from '../../../src/index.js'
-import { failureOf } from '../../support/conditions.js'
+import { failureOf, until } from '../../support/conditions.js'
 import type { OpenFixture } from '../support.js'
 
 const userOf = (name: string) => ({ email: `${name}@example.org`, city: 'Rome', age: 50 })
@@ -33,6 +33,17 @@ export function checkViews(fixture: OpenFixture): void {
     for (const { pager, cursor, entries } of indexes.pages) {
       const page = await pagers[pager](fixture.store.kv, cursor)
       expect(show(page.entries.map(({ key }) => key)), pager).to.equal(entries)
+    }
+  })
+
+  it('refuses the puts that would bypass its built and provisional indexes', async () => {
+    const { store } = fixture
+    for (const { prefix } of [views.users(store.kv), views.provisional(store.kv)]) {
+      const put = () => store.kv.put(`${prefix}plain`, '', { ifVersion: 9 })
+      const isRefused = () => put().catch(({ code }) => code === 'INDEX_MISMATCH')
+      // A cluster guards them in the background, once it has reached the new protocol version.
+      if ('cluster' in store) await until(isRefused)
+      expect(await isRefused(), prefix).to.equal(true)
     }
   })
 

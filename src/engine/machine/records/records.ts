@@ -23,9 +23,8 @@ import { TransactionsRecord } from './transactions-record.js'
 import { ValueRecord } from './value-record.js'
 
 /**
- * `value` is the type of a value in the transfer form, and of its index entry in the store. `guard` exists only in
- * a move. `barrier`, `clocks`, `guards`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied
- * index.
+ * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `clocks`,
+ * `guards`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index.
  */
 export const RecordType = {
   shard: 0,
@@ -35,7 +34,6 @@ export const RecordType = {
   lease: 4,
   deadline: 5,
   transactions: 6,
-  guard: 7,
   size: sizeType,
   barrier: 0x63,
   clocks: 0x64,
@@ -44,6 +42,9 @@ export const RecordType = {
   restore: 0x72,
   time: 0x74,
 } as const
+
+/** The type under which an index guard travels with a shard. No stored record has it. */
+export const movedGuardType = 7
 
 /** The key of the state's log time. */
 export const timeKey = '\xff\xff\x74'
