@@ -2,6 +2,7 @@
 import { expect } from 'chai'
 import { pagers, schemaViews, show, showAll, views } from '../../../scripts/fixtures/declarations.js'
 import { UniqueIndexError } from '../../../src/index.js'
+import { outcomeOf } from '../../integration/views/support.js'
 import { failureOf, until } from '../../support/conditions.js'
 import type { OpenFixture } from '../support.js'
 
@@ -39,8 +40,8 @@ export function checkViews(fixture: OpenFixture): void {
   it('refuses the puts that would bypass its built and provisional indexes', async () => {
     const { store } = fixture
     for (const { prefix } of [views.users(store.kv), views.provisional(store.kv)]) {
-      const put = () => store.kv.put(`${prefix}plain`, '', { ifVersion: 9 })
-      const isRefused = () => put().catch(({ code }) => code === 'INDEX_MISMATCH')
+      const put = () => outcomeOf(store.kv.put(`${prefix}plain`, '', { ifVersion: 9 }))
+      const isRefused = async () => (await put()) === 'INDEX_MISMATCH'
       // A cluster guards them in the background, once it has reached the new protocol version.
       if ('cluster' in store) await until(isRefused)
       expect(await isRefused(), prefix).to.equal(true)
