@@ -6,6 +6,7 @@ import type { BenchOptions } from '../options.js'
 import { median } from '../report.js'
 import { quorateSystem } from '../systems.js'
 import { callNames, taskNames } from './client.js'
+import { measureTenants } from './tenants.js'
 
 export async function measureIndexes(workspace: Workspace, options: BenchOptions, progress: (line: string) => void) {
   const system = await quorateSystem(workspace, options.groups)
@@ -27,5 +28,6 @@ export async function measureIndexes(workspace: Workspace, options: BenchOptions
     ['call', 'per second, 1 caller', '64 callers'],
     ...callNames.map((name) => [name, ...[1, 64].map((callers) => median(ratesOf(name, callers)).toFixed(0))]),
     ...taskNames.map((name) => [`${name} (keys)`, median(ratesOf(name)).toFixed(0), '']),
+    ...(await measureTenants(options.rounds)),
   ]
 }

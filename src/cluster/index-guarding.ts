@@ -1,15 +1,18 @@
 /**
- * IndexGuarding guards the indexes that a cluster has had since before its protocol version knew guards
- * (kv/index-guards.ts). The leader of the meta group does it once, and records that in the map.
+ * IndexGuarding guards the indexes that were created without guards (kv/index-guards.ts). The leader of the meta group
+ * does so once for those from before protocol version 5, and records that in the map. Any leader does so for those that
+ * a client of 0.4.0 creates later.
  *
  * Invariant: the work can be interrupted and repeated, and several nodes can do it at once.
  */
+
 import { inBackground } from '../base/background.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { QuorateError } from '../base/errors.js'
 import { metaGroup } from '../kv/codec/command.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import { guardsOf } from '../kv/index-guards.js'
+import { guardView } from '../kv/views/guards.js'
 import { guardStoredViews } from '../kv/views/stored-indexes.js'
 import type { MapKeeper } from './map-keeper.js'
 import type { MemberContext } from './member-context.js'
@@ -63,6 +66,11 @@ export class IndexGuarding implements Controller {
     } finally {
       this.#isRunning = false
     }
+  }
+
+  /** If this fails, the view's next indexed put or build sets the guard. */
+  guardView(root: string): void {
+    guardView(this.#options.kv, root, { signal: this.#loop.signal }).catch(() => {})
   }
 
   close(): void {

@@ -300,6 +300,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     limits,
     historyKeepMs,
     isCorrupt: (group) => engine.isCorrupt(group),
+    onUnguarded: (root) => guarding.guardView(root),
   })
   const backups = new BackupService({ ...context, space, chunkBytes })
   const digests = new DigestService({ ...settings, ...context })
@@ -342,6 +343,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   new RepairService(context)
   const readiness = new Readiness(context)
   const archiver = settings.createArchiver?.(archivedMember(context, client))
+  const guarding: IndexGuarding = new IndexGuarding({ runtime, router, host, keeper, kv: client })
   const controllers = [
     readiness,
     ...createControllers(
@@ -350,7 +352,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       space,
     ),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
-    new IndexGuarding({ runtime, router, host, keeper, kv: client }),
+    guarding,
     new InitialRestorer({ ...context, bootstrap, keeper }),
     ...(archiver === undefined ? [] : [archiver]),
   ]

@@ -88,8 +88,9 @@ export class Commands {
     if (type === CommandType.step) return this.#machine.transactions.apply(shard.shard, command.value!)
     if (type === CommandType.guard) return this.#changeGuard(shard, command)
     const transaction = type === CommandType.transaction ? readTransaction(command.value!) : undefined
-    const bypass =
-      command.respectsGuards && this.#machine.guards.size > 0 ? this.#guardRefusal(command, transaction) : null
+    const name = command.keyText
+    const isChecked = command.respectsGuards && this.#machine.guards.size > 0
+    const bypass = isChecked ? this.#guardRefusal(type, name, transaction) : null
     if (bypass !== null) return bypass
     if (this.#machine.locks.findForCommand(command) !== undefined) return lockedResult
     if (fence !== undefined) {
@@ -98,7 +99,6 @@ export class Commands {
     }
     if (type === CommandType.transaction) return this.#transact(shard, transaction!, session)
     if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
-    const name = command.keyText
     const slot = this.#values.slot(name)
     const before = slot.record as ValueRecord | null
     if (!meetsConditions(command, before)) return refusalFor(before, CommandStatus.conditionFailed)
@@ -123,10 +123,9 @@ export class Commands {
   }
 
   /** It does not depend on conditions, so that a call which can bypass an index is refused every time. */
-  #guardRefusal(command: CommandInBatch, transaction: Transaction | undefined): CommandResult | null {
+  #guardRefusal(type: CommandType, name: string, transaction: Transaction | undefined): CommandResult | null {
     const { guards } = this.#machine
-    const { type } = command
-    if (type === CommandType.put || type === CommandType.increment) return guards.refusal(command.keyText)
+    if (type === CommandType.put || type === CommandType.increment) return guards.refusal(name)
     for (const steps of transaction?.branches ?? [])
       for (const { kind, key } of steps) {
         const refusal = kind === StepKind.put ? guards.refusal(toLatin1(key)) : null

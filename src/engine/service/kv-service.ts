@@ -36,7 +36,7 @@ import type { ReplicaSource, ServedReplica } from './served-replica.js'
 import { type Ownership, ShardGate } from './shard-gate.js'
 import type { GroupSpace } from './space-gate.js'
 import { type WatchLimits, WatchService } from './watch-service.js'
-import { WriteService } from './write-service.js'
+import { type OnUnguarded, WriteService } from './write-service.js'
 
 /** The approximate memory that a request in flight uses in addition to its payload. */
 const requestOverheadBytes = 200
@@ -56,6 +56,7 @@ export interface KvServiceOptions extends WatchLimits {
   readonly isCorrupt?: (group: number) => boolean
   /** Default: the space is unlimited. */
   readonly space?: GroupSpace | undefined
+  readonly onUnguarded?: OnUnguarded
 }
 
 export class KvService {
@@ -80,7 +81,7 @@ export class KvService {
     this.contention = new Contention(runtime)
     this.#gate = new ShardGate(ownership)
     const context = { runtime, limits, ownership, gate: this.#gate, contention: this.contention }
-    this.#writes = new WriteService(context, options.space)
+    this.#writes = new WriteService(context, options.space, options.onUnguarded)
     this.#reads = new ReadService(context)
     this.#scans = new ScanService(context, this.#reads)
     this.#watches = new WatchService(context, options)

@@ -21,6 +21,8 @@ import {
 } from '../../kv/codec/command.js'
 import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../kv/codec/commit-step.js'
 import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../kv/codec/kv-protocol.js'
+import { guardProtocolVersion } from '../../kv/index-guards.js'
+import { isCatalogName } from '../../kv/reserved-keys.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
@@ -30,11 +32,16 @@ import type { ServiceContext } from './shard-gate.js'
 import { type GroupSpace, SpaceGate, type SpaceRefusal } from './space-gate.js'
 import { toRefusal, withPlaceholders } from './space-refusal.js'
 
+/** Receives the name of a view's catalog that a client without index guards may have written. */
+export type OnUnguarded = (name: string) => void
+
 export class WriteService {
   readonly #context: ServiceContext
   readonly #spaceGate: SpaceGate | undefined
+  readonly #onUnguarded: OnUnguarded | undefined
 
-  constructor(context: ServiceContext, space: GroupSpace | undefined) {
+  constructor(context: ServiceContext, space: GroupSpace | undefined, onUnguarded?: OnUnguarded) {
+    this.#onUnguarded = onUnguarded
     this.#context = context
     this.#spaceGate = space && new SpaceGate(context.runtime, context.ownership, space)
   }
@@ -86,6 +93,7 @@ export class WriteService {
       const finish: WriteReply = (results, failure) => {
         end?.()
         endReservation?.(!results?.some((result) => result.status === CommandStatus.again && !isNoSpace(result)))
+        for (const command of commands) if (isStep(command) && !command.respectsGuards) this.#reportCatalogs(command)
         if (results === null) refuse(replica, failure!, reply)
         else replyResults(replica, results, reply)
       }
@@ -95,6 +103,12 @@ export class WriteService {
     // A lease could expire while it waits behind large writes.
     if (this.#spaceGate === undefined || commands.every(isLeaseCommand)) propose(null)
     else this.#spaceGate.admit(replica, { commands, bytes: payload.length, propose })
+  }
+
+  #reportCatalogs({ shard, value }: CommandInBatch): void {
+    if (this.#context.ownership.protocolVersion < guardProtocolVersion) return
+    for (const { footprint } of partsOf(readStep(value!), shard))
+      for (const { name } of footprint.writes) if (isCatalogName(name)) this.#onUnguarded?.(name)
   }
 
   #append(replica: ServedReplica, payload: Uint8Array, commands: readonly CommandInBatch[], reply: WriteReply): void {

@@ -21,6 +21,13 @@ export interface IndexKind {
   readonly isMulti?: true | undefined
 }
 
+/**
+ * - `agrees`: the index had all its entries.
+ * - `agreed`: that was so before another function first appeared, which may have written other entries since.
+ * - `differs`: it has missed an entry, or another function has repaired one. A process that has it cannot use the index.
+ */
+export type Verdict = 'agrees' | 'agreed' | 'differs'
+
 export interface IndexRecord extends IndexKind {
   /** The first part of the keys of its entries. */
   readonly id: number
@@ -30,10 +37,8 @@ export interface IndexRecord extends IndexKind {
   readonly state: 'building' | 'ready' | 'dropping'
   /** Whether the view's guard has been set since the index became live (guards.ts). */
   readonly isGuarded?: true | undefined
-  /** Identifies the function with which it was last built or verified. Records of 0.4.0 have none. */
-  readonly digest?: string | undefined
-  /** The functions that have been found to disagree with it. A process that has one of them cannot use it. */
-  readonly refusedDigests?: readonly string[] | undefined
+  /** What builds have found about its functions, by digest, oldest first. Records of 0.4.0 have none. */
+  readonly functions?: Readonly<Record<string, Verdict>> | undefined
   /** A process of 0.4.0 that lacks such an index makes it fail, where it would otherwise be refused. */
   readonly isProvisional?: true | undefined
   /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */

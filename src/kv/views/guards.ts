@@ -24,8 +24,6 @@ import {
 } from './catalog.js'
 import { progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 
-const dropRemedy = 'remove the index with `dropIndex` or `quorate indexes --drop`'
-
 /** The work in progress for each store, which concurrent writes share. */
 const shared = new WeakMap<object, Map<string, Promise<unknown>>>()
 
@@ -106,9 +104,11 @@ export function admitPlainWrite(kv: KV, { prefix, revision }: IndexGuard): Promi
 export function bypassError(prefix: string, record?: IndexRecord): RefusedError {
   const view = fromLatin1(prefix).toString()
   const index = record === undefined ? `indexes of the view ${JSON.stringify(view)}` : describeIndex(view, record)
+  const building =
+    record?.state === 'building' ? ', whose build is running or has stopped less than ten seconds ago' : ''
   return new RefusedError(
     'INDEX_MISMATCH',
-    `The write would bypass the ${index}: make it through a view that has exactly this prefix and declares its indexes, use a key outside the view, or ${dropRemedy}`,
+    `The write would bypass the ${index}${building}: make it through a view that has exactly this prefix and declares its indexes, use a key outside the view, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
   )
 }
 

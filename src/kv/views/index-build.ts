@@ -7,8 +7,8 @@
  *    by the build or by its writer.
  * 2. A build writes an entry only in a transaction that has read the current value, and the catalog with the index.
  * 3. A build refuses writers only through its progress keys, which expire. It makes indexes ready only as it ends.
- * 4. A function becomes that of an index only after it has been applied to every value. One that finds an entry missing
- *    is refused, unless a repair builds the index again. The earlier function is then refused instead.
+ * 4. A function agrees with an index only after it has been applied to every value. A missing entry shows that two
+ *    functions differ. The one that has found it is refused, unless a repair refuses the others instead.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
@@ -24,6 +24,7 @@ import {
   type IndexRecord,
   isLive,
   isSameRecord,
+  type Verdict,
   withFailure,
   withFields,
   withRecords,
@@ -47,7 +48,8 @@ const progressIntervalMs = 1000
 const failureOptions = { timeoutMs: 2000 }
 /** A build starts again if another process has marked an index as failed, which says nothing about this process. */
 const maxRuns = 3
-const maxRefusedDigests = 8
+/** A function that has been forgotten costs one more scan. */
+const maxFunctions = 16
 
 export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: BuildIndexesOptions): Promise<void> {
   for (let runs = 1; ; runs++) {
@@ -55,7 +57,7 @@ export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: B
     try {
       return await build.run()
     } catch (cause) {
-      if (cause instanceof FunctionChange) await build.refuseFunction(cause.index)
+      if (cause instanceof FunctionChange) await build.recordChange(cause.index)
       if (cause instanceof FunctionChange ? repair : build.hasFailedElsewhere && runs < maxRuns) continue
       const error = cause instanceof FunctionChange ? cause.refusal : cause
       await build.recordFailure(error)
@@ -126,19 +128,17 @@ class IndexBuild {
     return this.#changeCatalog((catalog, tx) => {
       for (const record of this.#checkedRecords(catalog)) tx.delete(progressKeyOf(this.#set.root, record))
       const ready = withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
-      return withDigests(ready, this.#indexes, (own, { refusedDigests }) => ({
-        digest: own,
-        refusedDigests: without(refusedDigests, own),
-      }))
+      return withVerdicts(ready, this.#indexes, 'agrees', (other, own) => (own === undefined ? outdated(other) : other))
     })
   }
 
-  /** Makes every process that has this view's function refuse to use an index. */
-  refuseFunction(index: MaintainedIndex): Promise<void> {
-    const refuse = (own: string, { refusedDigests }: IndexRecord) => ({
-      refusedDigests: including(refusedDigests, own),
-    })
-    return this.#unlessReadOnly(this.#changeCatalog((catalog) => withDigests(catalog, [index], refuse)))
+  /** Refuses this view's function for an index, or all others if this one has agreed with it. */
+  recordChange(index: MaintainedIndex): Promise<void> {
+    const change = (catalog: Catalog) =>
+      verdictOf(index) === 'agrees'
+        ? withVerdicts(catalog, [index], 'agrees', () => 'differs')
+        : withVerdicts(catalog, [index], 'differs')
+    return this.#unlessReadOnly(this.#changeCatalog(change))
   }
 
   /** Deletes what is left of earlier indexes with the same names. */
@@ -189,8 +189,7 @@ class IndexBuild {
     let next = withRecords(withRebuilt(catalog, rebuilt), missing, { state: 'building' }, this.#runtime)
     // A recovery may have lost the guard.
     if (this.#isRepair) next = withFields(next, existing, { isGuarded: undefined })
-    const isVerified = (index: MaintainedIndex) =>
-      index.state === 'ready' && index.digest === digestOf(index) && !index.isRefused
+    const isVerified = (index: MaintainedIndex) => index.state === 'ready' && verdictOf(index) === 'agrees'
     this.#indexes = set.indexesIn(next).filter((index) => this.#isRepair || !isVerified(index))
     return next
   }
@@ -276,7 +275,7 @@ class IndexBuild {
   }
 }
 
-/** Ends a build whose function has missed an entry that the function of the built index would have written. */
+/** Ends a run that has missed an entry, which another function may have put elsewhere. */
 class FunctionChange extends Error {
   readonly index: MaintainedIndex
   readonly refusal: RefusedError
@@ -288,40 +287,38 @@ class FunctionChange extends Error {
   }
 }
 
-/** An index of 0.4.0 does not name its function, so the first one is taken to be its own. */
-const hasOtherFunction = (index: MaintainedIndex): boolean =>
-  index.state === 'ready' && index.digest !== undefined && index.digest !== digestOf(index)
+const verdictOf = (index: MaintainedIndex): Verdict | undefined => index.functions?.[digestOf(index)]
 
-/** Changes the records of indexes. `fieldsOf` receives the digest of this view's function. */
-function withDigests(
+const outdated = (verdict: Verdict): Verdict => (verdict === 'agrees' ? 'agreed' : verdict)
+
+/** Whether another function may have written a built index. One of 0.4.0 names none, so the first is taken as its own. */
+function hasOtherFunction(index: MaintainedIndex): boolean {
+  const own = digestOf(index)
+  const isOther = ([digest, verdict]: [string, Verdict]) => digest !== own && verdict !== 'differs'
+  return index.state === 'ready' && Object.entries(index.functions ?? {}).some(isOther)
+}
+
+/** Records a verdict on this view's functions. `change` gets each other function's verdict, and this one's earlier one. */
+function withVerdicts(
   catalog: Catalog,
   indexes: readonly MaintainedIndex[],
-  fieldsOf: (own: string, record: IndexRecord) => Partial<IndexRecord>,
+  verdict: Verdict,
+  change: (other: Verdict, own: Verdict | undefined) => Verdict = (other) => other,
 ): Catalog {
-  const change = (record: IndexRecord) => {
+  const judge = (record: IndexRecord): IndexRecord => {
     const index = indexes.find((each) => isSameRecord(each, record))
-    return index === undefined ? record : { ...record, ...fieldsOf(digestOf(index), record) }
+    if (index === undefined) return record
+    const { [digestOf(index)]: own, ...others } = record.functions ?? {}
+    const kept = Object.entries(others).slice(1 - maxFunctions)
+    const functions = Object.fromEntries(kept.map(([digest, other]) => [digest, change(other, own)]))
+    return { ...record, functions: { ...functions, [digestOf(index)]: verdict } }
   }
-  return { ...catalog, indexes: catalog.indexes.map(change) }
+  return { ...catalog, indexes: catalog.indexes.map(judge) }
 }
 
 /** Begins the builds of indexes that have failed, or that were built with another function. */
 function withRebuilt(catalog: Catalog, indexes: readonly MaintainedIndex[]): Catalog {
   const failed = withFailure(catalog, indexes.filter(isLive), 'its function has changed')
-  return withDigests(failed, indexes, (own, { digest, refusedDigests }) => ({
-    state: 'building',
-    failure: undefined,
-    isGuarded: undefined,
-    digest: own,
-    refusedDigests: refusedDigests?.includes(own) ? without(including(refusedDigests, digest), own) : refusedDigests,
-  }))
-}
-
-function without(digests: readonly string[] = [], digest?: string): string[] | undefined {
-  const others = digests.filter((each) => each !== digest)
-  return others.length === 0 ? undefined : others
-}
-
-function including(digests: readonly string[] | undefined, digest: string | undefined): readonly string[] | undefined {
-  return digest === undefined ? digests : [digest, ...(without(digests, digest) ?? [])].slice(0, maxRefusedDigests)
+  const building = withFields(failed, indexes, { state: 'building', failure: undefined, isGuarded: undefined })
+  return withVerdicts(building, indexes, 'agrees', (other, own) => (own === 'differs' ? 'differs' : outdated(other)))
 }

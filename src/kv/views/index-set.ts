@@ -109,7 +109,10 @@ export class IndexSet {
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
         if (declared === undefined) return []
-        const isRefused = isLive(record) && record.refusedDigests?.includes(digestOf(declared)) === true
+        // Views may be created for each request, so their functions are hashed only if it matters.
+        const { functions = {} } = record
+        const mayBeRefused = isLive(record) && Object.values(functions).includes('differs')
+        const isRefused = mayBeRefused && functions[digestOf(declared)] === 'differs'
         return { ...declared, ...record, base: baseOf(this.root, record), isRefused }
       }),
     )
@@ -204,7 +207,7 @@ export class IndexSet {
     const method = `with${record.isUnique ? 'Unique' : ''}${record.isMulti ? 'Multi' : ''}Index`
     return new RefusedError(
       'INDEX_MISMATCH',
-      `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
+      `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it${this.declared.some(({ name }) => name === record.name) ? ' as that kind' : ''}: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
     )
   }
 

@@ -85,8 +85,10 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   /** A put of a key that the function may have read is an update. If the check fails, so does the transaction. */
   #checkIfRead(name: string, check: UpdateCheck): void {
     const attempt = this.#attempt
-    if (attempt.hasRead(name) || attempt.written(name) || scanning.has(attempt))
-      attempt.include(attempt.peek(name).then((current) => check(current?.value))).catch(() => {})
+    const written = attempt.written(name)?.value
+    if (written == null && !attempt.hasRead(name) && !scanning.has(attempt)) return
+    const current = written == null ? attempt.stored(name) : Promise.resolve({ value: written })
+    attempt.include(current.then((entry) => check(entry?.value))).catch(() => {})
   }
 
   delete(key: Key): void {

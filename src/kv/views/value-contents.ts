@@ -65,7 +65,9 @@ export function findStripped(stored: unknown, output: unknown, path = 'value'): 
   for (const [name, field] of Object.entries(stored as Fields)) {
     if (field === undefined) continue
     const kept = fieldOf(output, name)
-    if (kept === undefined && !(isObject(output) && Object.hasOwn(output, name))) return pathOf(path, stored, name)
+    // A schema may read null as undefined, which loses nothing.
+    if (kept === undefined && !(field === null && isObject(output) && Object.hasOwn(output, name)))
+      return pathOf(path, stored, name)
     const found = isObject(field) ? findStripped(field, kept, pathOf(path, stored, name)) : undefined
     if (found !== undefined) return found
   }

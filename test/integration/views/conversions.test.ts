@@ -136,6 +136,12 @@ describe('a schema', () => {
         async (view) => view.put('a', renamed(await view.get('a')), { ifRevision: (await view.get('a'))!.revision }),
         (view) => view.transaction(async (within) => within.put('a', renamed((await collect(within.scan()))[0]))),
         (view) => view.update('a', () => ({ name: 'new', items: [{ n: 1 }] })),
+        (view) =>
+          view.transaction(async (within) => {
+            const entry = await within.get('a')
+            within.delete('a')
+            within.put('a', renamed(entry))
+          }),
       ]
       const [known, updated] = ['old', 'new'].map((name) => ({ name, items: [{ n: 1 }] }))
       for (const [path, value] of [
@@ -181,6 +187,17 @@ describe('a schema', () => {
       }
     })
   }
+
+  test('refuses an update that would drop a field through a fallback, but not a null that it reads as absent', async () => {
+    const view = viewOf(z.object({ name: z.string(), role: z.literal('user').optional().catch(undefined) }))
+    for (const [role, outcome] of [
+      ['owner', 'INVALID_VALUE'],
+      [null, 'ok'],
+    ]) {
+      await kv.view('n/').put('a', { name: 'old', role })
+      expect(await outcomeOf(view.update('a', renamed))).to.equal(outcome)
+    }
+  })
 
   test('runs twice for a put, and only on that value', async () => {
     const seen: string[] = []

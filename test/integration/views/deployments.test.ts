@@ -196,6 +196,8 @@ describe('a changed function', () => {
       await before.put('gone', 'back')
       expect([await scans(before), await scans(after), await scans(after)]).to.deep.equal([false, true, false])
       expect([await outcomesOf(before), await outcomesOf(after)]).to.deep.equal([working, working])
+      const later = [await scans(before), await scans(after), await scans(before)]
+      expect(later).to.deep.equal([true, false, false])
     }))
 
   it('is refused in every process, until a repair refuses the earlier one instead', () =>
@@ -223,6 +225,20 @@ describe('a changed function', () => {
       await usersOf(kv, lowerCase).buildIndexes()
       await usersOf(kv, lowerCase).put('eve', 'Eve')
       expect(await outcomeOf(usersOf(kv, exact).buildIndexes())).to.equal('INDEX_MISMATCH')
+    }))
+
+  it('refuses all earlier ones in a repair, also if it had passed its check', () =>
+    simulate(async ({ kv }) => {
+      const earlier = [usersOf(kv, exact), usersOf(kv, reformatted)]
+      const after = usersOf(kv, lowerCase)
+      for (const hasPassed of [false, true]) {
+        for (const view of hasPassed ? [...earlier, after] : earlier) await view.buildIndexes()
+        await earlier[0]!.put('ada', 'Ada')
+        await after.buildIndexes({ repair: true })
+        for (const view of earlier) expect(await outcomesOf(view)).to.deep.equal(refused)
+        expect(await after.indexes.email.get('ada')).to.include({ key: 'ada' })
+        await after.destroy()
+      }
     }))
 
   it('lets the earlier one build the index again after a repair has failed', () =>

@@ -109,7 +109,7 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
     for (const [leaf, path] of leafTextsOf(current))
       if (given.has(leaf) && !after.has(leaf))
         throw new InvalidArgumentError(
-          `The update has ${path} as it is stored, and the conversion would change it: make the update through the view without \`withInput\`, or write a new input with a \`put\` without conditions`,
+          `The update has ${path} as it is stored, and the conversion would change it: convert the fields that you change yourself, and make the update through the view without \`withInput\``,
           'INVALID_VALUE',
         )
   }
