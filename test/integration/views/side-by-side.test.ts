@@ -1,220 +1,424 @@
 /**
- * Two releases of an application on whole nodes in simulated time, in random orders of builds, failures, rollbacks,
- * clears, imports and writes. The second release adds a unique index, whose state a model predicts.
+ * Releases of an application on whole nodes in simulated time, beside real processes of 0.4.0. Writes with and without
+ * indexes, builds, changed functions, shard moves, restores and the upgrade come in random orders. A model
+ * (index-model.ts) predicts every refusal, and after each step a built index must agree with the data.
  */
 import { expect } from 'chai'
 import { z } from 'zod'
+import { fromLatin1 } from '../../../src/base/bytes.js'
 import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
-import { withSimulatedCluster } from '../../cluster/check/support.js'
+import { currentRecords, emptyCatalog, type IndexRecord, parseCatalog } from '../../../src/kv/views/catalog.js'
+import { uniquePositionOf } from '../../../src/kv/views/index-function.js'
+import { baseOf, rootOf } from '../../../src/kv/views/index-layout.js'
+import { listIndexes } from '../../../src/kv/views/stored-indexes.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { fc } from '../../support/fast-check.js'
+import { type Build, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { sized } from '../../support/thorough.js'
+import { type Field, fields, IndexModel, indexKeyOf, type Process, type User, variants } from './index-model.js'
 import { collect, keysOf, outcomeOf } from './support.js'
+import { UpgradedCluster } from './upgraded-cluster.js'
 
-const User = z.looseObject({ email: z.number(), handle: z.number(), plan: z.string().default('free') })
-type User = z.input<typeof User>
+const prefix = 'users/'
+const root = rootOf(prefix)
+const numbers = [0, 1, 2, 3, 4]
+const schema = z.looseObject({ email: z.number(), handle: z.number() })
 
-const small = fc.nat(4)
-const write = fc.record({
+/** The ways to put a key without its indexes. */
+const plainWrites = {
+  put: (kv, key, value) => kv.put(prefix + key, value),
+  batch: (kv, key, value) => kv.batch([{ put: prefix + key, value }]),
+  txn: (kv, key, value) => kv.txn({ if: [{ key: prefix + key, version: 99 }], else: [{ put: prefix + key, value }] }),
+  transaction: (kv, key, value) => kv.transaction((tx) => ['x', 'y', prefix + key].map((each) => tx.put(each, value))),
+  view: (kv, key, value) => kv.view(prefix).put(key, JSON.parse(value)),
+  'outer view': (kv, key, value) => kv.view('use').put(`rs/${key}`, JSON.parse(value)),
+} satisfies Record<string, (kv: Store, key: string, value: string) => Promise<unknown>>
+type PlainWrite = keyof typeof plainWrites
+
+const actions = [
+  ...(['write', 'write', 'write', 'write', 'write', 'plain', 'plain', 'plain', 'build', 'build', 'build'] as const),
+  ...(['increment', 'race', 'abort', 'rollback', 'destroy', 'import', 'move', 'restore', 'upgrade'] as const),
+  ...(['old write', 'old write', 'old build', 'old plain'] as const),
+]
+const small = fc.constantFrom(...numbers)
+const step = fc.record({
+  action: fc.constantFrom(...actions),
   key: fc.constantFrom(...'abcd'),
-  user: fc.option(fc.record({ email: small, handle: small })),
-  release: fc.constantFrom(0, 1),
+  user: fc.option(fc.record({ email: small, handle: small }, { noNullPrototype: true })),
+  release: fc.constantFrom<0 | 1>(0, 1, 1),
+  variant: fc.constantFrom(...variants),
+  how: fc.constantFrom(...(Object.keys(plainWrites) as PlainWrite[])),
+  /** Whether a build repairs, a race has a plain write, a restore upgrades, or shards move to the second group. */
+  flag: fc.boolean(),
 })
-const action = fc.constantFrom(
-  ...Array<string>(8).fill('write'),
-  'build',
-  'race',
-  'abort',
-  'start',
-  'rollback',
-  'destroy',
-  'clear',
-  'bypass',
-  'import',
-)
-type Write = typeof write extends fc.Arbitrary<infer Value> ? Value : never
+type Step = typeof step extends fc.Arbitrary<infer Value> ? Value : never
 
 class Application {
-  readonly data = new Map<string, User>()
-  /** `lapsed` was complete until the first release wrote, or its catalog was erased. */
-  state: 'no catalog' | 'absent' | 'provisional' | 'lapsed' | 'failed' | 'ready' = 'no catalog'
-  /** Whether the index has vanished with the catalog while it was enforced. */
-  isErased = false
-  onIndex = () => {}
-  readonly kv
-  readonly plain
-  readonly releases
-
-  constructor(kv: Store, prefix: string) {
-    const first = kv.view<User>(prefix).withUniqueIndex('email', ({ email }) => email)
-    const handleOf = ({ handle }: User) => {
-      this.onIndex()
-      return handle
-    }
-    this.kv = kv
-    this.plain = kv.view<User>(prefix)
-    this.releases = [
-      first,
-      (first.withSchema(User) as unknown as typeof first).withUniqueIndex('handle', handleOf),
-    ] as const
+  readonly model = new IndexModel()
+  readonly #cluster: UpgradedCluster
+  readonly #reached: Set<string>
+  #onIndex = () => {}
+  readonly #functions = {
+    first: (user: User) => this.#observed(user.handle),
+    reformatted: ({ handle }: User) => this.#observed(handle),
+    changed: ({ handle }: User) => this.#observed(indexKeyOf('changed', handle)),
   }
 
-  async send({ key, user, release }: Write) {
-    const view = this.releases[release]!
-    const outcome = await outcomeOf(user === null ? view.delete(key) : view.put(key, user))
-    if (outcome === 'ok' && user !== null) this.data.set(key, user)
-    if (outcome === 'ok' && user === null) this.data.delete(key)
+  constructor(cluster: UpgradedCluster, reached: Set<string>) {
+    this.#cluster = cluster
+    this.#reached = reached
+  }
+
+  get #kv(): Store {
+    return this.#cluster.client.kv
+  }
+
+  #observed(indexKey: number): number {
+    this.#onIndex()
+    return indexKey
+  }
+
+  #view({ release, variant }: Process, kv = this.#kv) {
+    const first = kv.view<User>(prefix).withUniqueIndex('email', ({ email }) => email)
+    const second = (first.withSchema(schema) as unknown as typeof first).withUniqueIndex(
+      'handle',
+      this.#functions[variant],
+    )
+    return release === 0 ? (first as typeof second) : second
+  }
+
+  /** The process that has the function of the index. */
+  get #owner(): Process {
+    return { release: 1, variant: this.model.variant }
+  }
+
+  async #expect(name: string, call: Promise<unknown>, ...allowed: string[]): Promise<string> {
+    const outcome = await outcomeOf(call)
+    expect(outcome, name).to.be.oneOf(allowed)
+    this.#reached.add(`${name}: ${outcome}`)
     return outcome
   }
 
-  restores({ release }: Pick<Write, 'release'>) {
-    return this.isErased && this.state === 'absent' && release === 1
+  #apply({ key, user }: Step, outcome: string): void {
+    if (outcome === 'ok' && user === null) this.model.data.delete(key)
+    else if (outcome === 'ok') this.model.data.set(key, user!)
   }
 
-  allowedOutcomes({ key, user, release }: Write) {
-    const state = this.restores({ release }) ? 'lapsed' : this.state
-    const isTaken = (field: 'email' | 'handle') =>
-      [...this.data].some(([other, value]) => other !== key && value[field] === user?.[field])
-    if (release === 0 && state === 'ready') return ['INDEX_MISMATCH']
-    if (isTaken('email')) return ['NOT_UNIQUE']
-    if (release === 0 || !isTaken('handle') || state === 'absent') return ['ok']
-    const isClaim = this.data.get(key)?.handle !== user!.handle
-    return state === 'failed' || (state === 'lapsed' && !isClaim) ? ['ok', 'NOT_UNIQUE'] : ['NOT_UNIQUE']
+  #send(step: Step, kv = this.#kv): Promise<unknown> {
+    const view = this.#view(step, kv)
+    return step.user === null ? view.delete(step.key) : view.put(step.key, step.user)
   }
 
-  async write(change: Write) {
-    const allowed = this.allowedOutcomes(change)
-    const outcome = await this.send(change)
-    expect(outcome, this.state).to.be.oneOf(allowed)
-    if (this.state === 'no catalog') this.state = change.release === 0 ? 'absent' : 'provisional'
-    else if (this.state === 'provisional' && change.release === 0 && outcome === 'ok') this.state = 'lapsed'
-    else if (this.restores(change) && outcome === 'ok') this.state = 'lapsed'
+  #sendPlain({ how, key, user }: Step, kv = this.#kv): Promise<unknown> {
+    return user === null ? kv.delete(prefix + key) : plainWrites[how](kv, key, JSON.stringify(user))
   }
 
-  get hasDuplicates() {
-    return new Set([...this.data.values()].map(({ handle }) => handle)).size < this.data.size
+  /** A process with another function writes only once its build has been refused, or has adopted the index. */
+  async write(planned: Step): Promise<void> {
+    const step = this.model.isUnnoticed(planned.variant) ? { ...planned, variant: this.model.variant } : planned
+    const allowed = this.model.prepareWrite(step, step.key, step.user)
+    const name = step.release === 1 && this.model.isRefused(step.variant) ? 'write of a refused function' : 'write'
+    this.#apply(step, await this.#expect(name, this.#send(step), ...allowed))
   }
 
-  afterBuild(outcome: unknown) {
-    if (outcome === 'ok') this.state = 'ready'
-    else if (this.state !== 'lapsed' && this.state !== 'provisional') this.state = 'failed'
+  get #isGuarded(): boolean {
+    return this.#cluster.isUpgraded && this.model.isAnyReady
   }
 
-  async erase(deleted: Promise<number>) {
-    expect(await deleted).to.equal(this.data.size)
-    this.data.clear()
-    this.isErased ||= ['provisional', 'lapsed', 'ready'].includes(this.state)
-    this.state = 'no catalog'
+  async plain(step: Step): Promise<void> {
+    const name = step.user === null ? 'delete' : step.how
+    const expected = step.user !== null && this.#isGuarded ? 'INDEX_MISMATCH' : 'ok'
+    const outcome = await this.#expect(name, this.#sendPlain(step), expected)
+    this.#apply(step, outcome)
+    if (outcome === 'ok' && step.user !== null && this.model.isAnyReady)
+      await this.#repair(step, 'a put before the upgrade')
   }
 
-  /** Stores a value without entries. Returns a write of another key that has the same handle. */
-  async putUnindexed(): Promise<Write> {
-    const free = (field: 'email' | 'handle') =>
-      [0, 1, 2, 3, 4].find((value) => [...this.data.values()].every((user) => user[field] !== value))!
-    const user = { email: free('email'), handle: free('handle') }
-    await this.plain.put('a', user)
-    this.data.set('a', user)
-    return { key: 'b', user: { ...user, email: free('email') }, release: 1 }
+  async increment(): Promise<void> {
+    const key = `${prefix}last id`
+    await this.#expect('increment', this.#kv.increment(key), this.#isGuarded ? 'INDEX_MISMATCH' : 'ok')
+    await this.#kv.delete(key)
   }
 
-  async run(name: string, change: Write) {
-    const [first, second] = this.releases
-    if (name === 'write') await this.write(change)
-    else if (name === 'build') {
-      const outcome = await outcomeOf(second.buildIndexes({ repair: change.release === 0 }))
-      expect(outcome).to.equal(this.hasDuplicates ? 'NOT_UNIQUE' : 'ok')
-      this.afterBuild(outcome)
-    } else if (name === 'race') {
-      // The model could not tell whether the write or a build has brought back an erased index.
-      if (this.restores(change)) return this.write(change)
-      const builds = Promise.all([outcomeOf(second.buildIndexes()), outcomeOf(second.buildIndexes())])
-      const outcome = await this.send(change)
-      expect(outcome).to.be.oneOf(['ok', 'NOT_UNIQUE', 'INDEX_MISMATCH'])
-      if (this.state === 'provisional' && change.release === 0 && outcome === 'ok') this.state = 'lapsed'
-      expect(['ok', 'NOT_UNIQUE']).to.include.members(await builds)
-      this.afterBuild((await builds).includes('ok') ? 'ok' : 'failed')
-    } else if (name === 'abort') {
-      const controller = new AbortController()
-      this.onIndex = () => controller.abort()
-      this.afterBuild(await outcomeOf(second.buildIndexes({ signal: controller.signal })))
-    } else if (name === 'start') {
-      expect(await outcomeOf(first.buildIndexes())).to.equal(this.state === 'ready' ? 'INDEX_MISMATCH' : 'ok')
-      if (this.state === 'no catalog') this.state = 'absent'
-    } else if (name === 'rollback') {
-      if (await first.dropIndex('handle')) this.state = 'absent'
-    } else if (name === 'destroy') await this.erase(first.destroy())
-    else await this.runWithoutIndexes(name, { ...change, release: 1 })
+  async #records(): Promise<IndexRecord[]> {
+    return currentRecords(parseCatalog(await this.#kv.get(root)) ?? emptyCatalog)
   }
 
-  async runWithoutIndexes(name: string, change: Write) {
-    const { kv, plain } = this
-    if (name === 'clear') {
-      await this.erase(kv.clear({ prefix: plain.prefix }))
-      await plain.increment('last id')
-      await this.write(change)
-      await plain.delete('last id')
-    } else if (name === 'bypass' && this.state === 'provisional') {
-      // The email index may be built already, and then only a repair would find the value.
-      await this.releases[0].dropIndex('email')
-      const duplicate = await this.putUnindexed()
-      await this.run('build', change)
-      await this.write(duplicate)
-    } else if (name === 'import' && this.state === 'ready') {
-      const duplicate = await this.putUnindexed()
-      await resetIndexes(kv, Buffer.from(plain.prefix), {})
-      await this.write(duplicate)
-      await this.run('build', change)
+  /** The entries of deleted values can stand in for missing ones, and the model knows none, so the store is asked. */
+  async #missesEntry({ variant }: Process): Promise<boolean> {
+    const record = (await this.#records()).find(({ name }) => name === 'handle')
+    if (record === undefined) return false
+    const isListed = async ([key, { handle }]: [string, User]) => {
+      const name = baseOf(root, record) + uniquePositionOf(indexKeyOf(variant, handle))
+      return String((await this.#kv.get(fromLatin1(name)))?.value) === key
     }
+    return (await Promise.all([...this.model.data].map(isListed))).includes(false)
   }
 
-  async check() {
-    if (this.state !== 'no catalog' && this.state !== 'absent') this.isErased = false
-    const isReady = ['no catalog', 'provisional', 'ready'].includes(this.state)
-    if (isReady) expect(this.hasDuplicates).to.equal(false)
-    expect(await collect(this.releases[0].keys())).to.have.members([...this.data.keys()])
-    const { indexes } = this.releases[1]
-    const check = async (field: 'email' | 'handle') => {
-      if (field === 'handle' && !isReady)
-        return expect(await outcomeOf(indexes.handle.get(0))).to.equal('INDEX_NOT_READY')
-      const expected = [0, 1, 2, 3, 4].map((value) => [...this.data].find(([, user]) => user[field] === value)?.[0])
-      const found = await Promise.all(expected.map((_, value) => indexes[field].get(value)))
-      expect(found.map((entry) => entry?.key)).to.deep.equal(expected)
-      return expect(await keysOf(indexes[field].scan())).to.deep.equal(expected.filter(Boolean))
+  async #build(name: string, process: Process, repair: boolean): Promise<string> {
+    const expected = this.model.build(process, repair, await this.#missesEntry(process))
+    return this.#expect(name, this.#view(process).buildIndexes({ repair }), expected)
+  }
+
+  /** Repairs the indexes after a put has passed them. If it has made a duplicate, that is deleted for a second repair. */
+  async #repair({ key }: Step, cause: string): Promise<void> {
+    const process = { ...this.#owner, release: this.model.states.handle === 'ready' ? 1 : 0 } as const
+    const repair = () => this.#build(`repair after ${cause}`, process, true)
+    if ((await repair()) === 'ok') return
+    await this.#checkStates()
+    for (const each of [key, ...this.model.data.keys()]) {
+      if (!fields.some((field) => this.model.hasDuplicates(field))) break
+      await this.#kv.delete(prefix + each)
+      this.model.data.delete(each)
     }
-    await Promise.all([check('email'), check('handle')])
+    await repair()
+  }
+
+  async build(step: Step): Promise<void> {
+    const { model } = this
+    const isOther = step.release === 1 && model.states.handle === 'ready' && step.variant !== model.variant
+    const name = `${step.flag ? 'repair' : 'build'}${isOther && model.data.size > 0 ? ` with ${step.variant}` : ''}`
+    await this.#build(name, step, step.flag)
+  }
+
+  /** Two builds run beside a write. Before the upgrade, nothing would stop a plain one. */
+  async race(planned: Step): Promise<void> {
+    const { model } = this
+    const step = { ...planned, variant: model.variant }
+    const isPlain = step.flag && this.#cluster.isUpgraded
+    const building = model.begin(this.#owner)
+    const builds = Promise.all([0, 1].map(() => outcomeOf(this.#view(this.#owner).buildIndexes())))
+    const refusals = isPlain ? [] : ['NOT_UNIQUE', 'INDEX_NOT_READY']
+    const write = isPlain ? this.#sendPlain(step) : this.#send(step)
+    this.#apply(step, await this.#expect('write beside builds', write, 'ok', 'INDEX_MISMATCH', ...refusals))
+    expect(['ok', 'NOT_UNIQUE']).to.include.members(await builds)
+    if ((await builds).includes('ok')) model.complete(this.#owner)
+    else model.fail(building, 'NOT_UNIQUE')
+  }
+
+  async abort(): Promise<void> {
+    const { model } = this
+    if (model.states.handle === 'ready' || model.data.size === 0) return
+    const controller = new AbortController()
+    this.#onIndex = () => controller.abort(Object.assign(new Error('aborted'), { code: 'aborted' }))
+    const build = this.#view(this.#owner).buildIndexes({ signal: controller.signal })
+    await this.#expect('build', build, model.fail(model.begin(this.#owner), 'aborted'))
+  }
+
+  async rollback(): Promise<void> {
+    const exists = this.model.states.handle !== 'absent'
+    expect(await this.#view({ ...this.#owner, release: 0 }).dropIndex('handle')).to.equal(exists)
+    if (exists) this.model.dropHandle()
+  }
+
+  async destroy(step: Step): Promise<void> {
+    expect(await (step.flag ? this.#kv.clear({ prefix }) : this.#view(step).destroy())).to.equal(this.model.data.size)
+    this.model.erase()
+  }
+
+  async import(step: Step): Promise<void> {
+    const { model } = this
+    await resetIndexes(this.#kv, Buffer.from(prefix), {})
+    const built = fields.filter((field) => model.states[field] === 'ready')
+    model.fail(built, 'ok')
+    await this.plain(step)
+  }
+
+  async move(step: Step): Promise<void> {
+    await this.#cluster.gather(step.flag ? 2 : 1)
+    await this.#checkGuards('move')
+  }
+
+  async restore(step: Step): Promise<void> {
+    await this.#cluster.restore(step.flag || this.#cluster.isUpgraded)
+    await this.#checkGuards('restore')
+  }
+
+  async upgrade(): Promise<void> {
+    if (this.#cluster.isUpgraded) return
+    await this.#cluster.upgrade()
+    await this.#checkGuards('upgrade')
+  }
+
+  /** These keys are spread over the shards. */
+  async #checkGuards(event: string): Promise<void> {
+    if (!this.#isGuarded) return
+    for (const key of 'abcdefgh')
+      await this.#expect(`put after ${event}`, this.#kv.put(prefix + key, '{}'), 'INDEX_MISMATCH')
+  }
+
+  /** 0.4.0 creates the indexes of an empty view, or maintains built ones. It knows nothing of changed functions. */
+  async 'old write'(planned: Step): Promise<void> {
+    const { model } = this
+    const step = { ...planned, variant: 'first' } as const
+    const isFirst = !model.hasCatalog && model.data.size === 0
+    if (!isFirst && (model.unbuilt(step).length > 0 || model.variant === 'changed')) return this.write(planned)
+    const lacksIndex = step.release === 0 && model.states.handle === 'ready'
+    const isTaken = step.user !== null && model.taken(step, step.key, step.user).length > 0
+    const expected = lacksIndex && !model.isProvisional ? 'INDEX_MISMATCH' : isTaken ? 'NOT_UNIQUE' : 'ok'
+    const write = this.#cluster.withOldClient(({ kv }) => this.#send(step, kv))
+    const outcome = await this.#expect('write of 0.4.0', write, expected)
+    this.#apply(step, outcome)
+    if (isFirst) await this.#onCreatedByOld(step, step.release === 1)
+    else if (lacksIndex && outcome === 'ok') model.states.handle = 'failed'
+  }
+
+  async 'old build'(planned: Step): Promise<void> {
+    const { model } = this
+    const step = { ...planned, variant: 'first' } as const
+    if (model.hasCatalog || fields.some((field) => model.hasDuplicates(field))) return this.build(planned)
+    const build = this.#cluster.withOldClient(({ kv }) => this.#view(step, kv).buildIndexes())
+    await this.#expect('build of 0.4.0', build, 'ok')
+    await this.#onCreatedByOld(step, false)
+  }
+
+  /** An upgraded cluster guards these indexes in the background. */
+  async #onCreatedByOld(process: Process, isProvisional: boolean): Promise<void> {
+    for (const field of this.model.declared(process)) this.model.states[field] = 'ready'
+    Object.assign(this.model, { hasCatalog: true, isProvisional })
+    const isGuarded = async () => (await this.#records()).every((record) => record.isGuarded)
+    if (this.#cluster.isUpgraded) await this.#cluster.until(isGuarded)
+    await this.#checkGuards('a build of 0.4.0')
+  }
+
+  async 'old plain'(step: Step): Promise<void> {
+    const write = this.#cluster.withOldClient(({ kv }) => this.#sendPlain(step, kv))
+    this.#apply(step, await this.#expect('plain write of 0.4.0', write, 'ok'))
+    if (step.user !== null && this.model.isAnyReady) await this.#repair(step, 'a put of 0.4.0')
+  }
+
+  async #checkStates(): Promise<void> {
+    const listed = await collect(listIndexes(this.#kv, prefix, {}))
+    const stateOf = (field: Field) => listed.find(({ name }) => name === field)?.state ?? 'absent'
+    expect({ email: stateOf('email'), handle: stateOf('handle') }).to.deep.equal(this.model.states)
+  }
+
+  async check(): Promise<void> {
+    const { model } = this
+    const stored = await collect(this.#kv.view<User>(prefix).scan())
+    expect(new Map(stored.map(({ key, value }) => [key, value]))).to.deep.equal(model.data)
+    const known = variants.filter((variant) => !model.isUnnoticed(variant))
+    await Promise.all([
+      this.#checkStates(),
+      this.#checkIndex('email', 'first'),
+      ...known.map((variant) => this.#checkIndex('handle', variant)),
+    ])
+  }
+
+  async #checkIndex(field: Field, variant: Process['variant']): Promise<void> {
+    const { data, states } = this.model
+    const index = this.#view({ release: 1, variant }).indexes[field]
+    if (states[field] !== 'ready' && data.size > 0)
+      return void (await this.#expect('lookup', index.get(0), 'INDEX_NOT_READY'))
+    if (states[field] === 'ready' && field === 'handle' && this.model.isRefused(variant))
+      return void (await this.#expect('lookup', index.get(0), 'INDEX_MISMATCH'))
+    expect(this.model.hasDuplicates(field), `duplicates of ${field}`).to.equal(false)
+    const expected = numbers.map((number) => [...data].find(([, user]) => user[field] === number)?.[0])
+    const found = await Promise.all(numbers.map((number) => index.get(indexKeyOf(variant, number))))
+    expect(
+      found.map((entry) => entry?.key),
+      `${field} by ${variant}`,
+    ).to.deep.equal(expected)
+    expect(await keysOf(index.scan())).to.have.members([...data.keys()])
   }
 }
 
-describe('two releases of an application', () => {
-  it('agree with a model through builds, failures and rollbacks', () =>
-    withSimulatedCluster(
-      'abc',
-      async (cluster) => {
-        const client = await cluster.openClient()
-        const states = new Set<string>()
-        let runs = 0
-        const steps = fc.array(fc.tuple(action, write), { minLength: 16, maxLength: 16 })
-        const property = fc.asyncProperty(steps, async (all) => {
-          const application = new Application(client.kv, `users ${runs++}/`)
-          for (const [name, change] of all) {
-            await application.run(name, change)
-            await application.check()
-            states.add(application.state)
-          }
-        })
-        const by = (release: 0 | 1, key: string, email: number) => ({ key, user: { email, handle: 0 }, release })
-        const tour: [string, Write][] = [
-          ['write', by(1, 'a', 0)],
-          ['write', by(0, 'b', 1)],
-          ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
-            (name): [string, Write] => [name, by(1, 'a', 0)],
-          ),
-          ['write', by(0, 'a', 0)],
-          ['write', by(1, 'b', 1)],
-        ]
-        await fc.assert(property, { numRuns: sized(6, 20), endOnFailure: true, examples: [[tour]] })
-        expect(states).to.have.length(6)
-      },
-      { groups: 2 },
-    ))
+/** Runs steps on a new cluster, and adds the calls that were made, with their outcomes, to `reached`. */
+async function run(old: Build, seed: number, isUpgraded: boolean, steps: readonly Step[], reached = new Set<string>()) {
+  const runtime = new SimulatedRuntime({ seed })
+  const cluster = new UpgradedCluster(runtime, old)
+  const application = new Application(cluster, reached)
+  const scenario = async () => {
+    await cluster.open(isUpgraded)
+    for (const [at, each] of steps.entries()) {
+      try {
+        await application[each.action](each)
+        await application.check()
+      } catch (error) {
+        throw Object.assign(error as Error, { message: `Step ${at}, ${JSON.stringify(each)}: ${error}` })
+      }
+    }
+  }
+  await runtime.settle(scenario, { maxSimulatedMs: 600_000 }).finally(() => runtime.settle(cluster.close()))
+}
+
+const defaults = { key: 'a', release: 1, variant: 'first', how: 'put', flag: false } as const
+const by = (action: Step['action'], number: number, rest: Partial<Step> = {}): Step => ({
+  ...defaults,
+  action,
+  user: { email: number, handle: number },
+  ...rest,
+})
+const everyPlainWrite = (Object.keys(plainWrites) as PlainWrite[]).map((how) => by('plain', 1, { how }))
+
+/** Each tour has the outcomes that it must reach, so that no kind of step depends on chance. */
+const tours: Record<string, { isUpgraded: boolean; steps: Step[]; reaches: string[] }> = {
+  'plain writes': {
+    isUpgraded: true,
+    steps: [
+      ...[...everyPlainWrite, by('increment', 0), by('write', 2, { key: 'b' }), by('abort', 0), by('build', 0)],
+      ...[...everyPlainWrite, by('increment', 0), by('write', 1, { key: 'b' }), by('plain', 0, { user: null })],
+      ...[by('import', 1), by('plain', 1, { key: 'b' }), by('build', 0), by('race', 2, { flag: true })],
+      ...[by('rollback', 0), by('destroy', 0), by('plain', 0)],
+    ],
+    reaches: [
+      ...[...Object.keys(plainWrites), 'increment'].flatMap((how) => [`${how}: ok`, `${how}: INDEX_MISMATCH`]),
+      ...['write: INDEX_NOT_READY', 'write: NOT_UNIQUE', 'delete: ok', 'build: aborted', 'build: NOT_UNIQUE'],
+    ],
+  },
+  'changed functions': {
+    isUpgraded: true,
+    steps: [
+      ...[by('write', 1), by('build', 0, { variant: 'reformatted' }), by('write', 2, { key: 'b' })],
+      ...[by('build', 0, { variant: 'changed' }), by('write', 3, { variant: 'changed' }), by('write', 3)],
+      ...[by('build', 0, { variant: 'changed', flag: true }), by('write', 1, { variant: 'reformatted' })],
+      ...[by('write', 1, { variant: 'changed' }), by('restore', 0)],
+    ],
+    reaches: [
+      ...['build with reformatted: ok', 'build with changed: INDEX_MISMATCH', 'repair with changed: ok'],
+      ...['write of a refused function: INDEX_MISMATCH', 'lookup: INDEX_MISMATCH'],
+    ],
+  },
+  'shard moves and a restore': {
+    isUpgraded: true,
+    steps: [by('move', 0), by('write', 1), by('move', 0, { flag: true }), by('restore', 0), by('write', 2)],
+    reaches: ['put after move: INDEX_MISMATCH', 'put after restore: INDEX_MISMATCH'],
+  },
+  'an upgrade from 0.4.0': {
+    isUpgraded: false,
+    steps: [
+      ...[by('old write', 1), by('plain', 2, { key: 'b' }), by('restore', 0), by('upgrade', 0), by('old write', 3)],
+      ...[by('old plain', 4, { key: 'c' }), by('old plain', 4, { key: 'd', how: 'transaction' })],
+      ...[by('old write', 0, { release: 0 }), by('destroy', 0), by('old build', 0), by('plain', 1)],
+      ...[by('destroy', 0), by('old write', 1), by('write', 2), by('plain', 3)],
+    ],
+    reaches: [
+      ...['put after upgrade: INDEX_MISMATCH', 'put: INDEX_MISMATCH', 'write of 0.4.0: INDEX_MISMATCH'],
+      ...['repair after a put of 0.4.0: ok', 'repair after a put of 0.4.0: NOT_UNIQUE'],
+      ...['repair after a put before the upgrade: ok', 'put after a build of 0.4.0: INDEX_MISMATCH'],
+    ],
+  },
+}
+
+describe('releases of an application beside 0.4.0', () => {
+  let old: Build
+  before(async function () {
+    this.timeout(120_000)
+    old = await releasedBuild(this, releaseCommits['0.4.0'])
+  })
+
+  for (const [name, { isUpgraded, steps, reaches }] of Object.entries(tours))
+    it(`agree with a model through ${name}`, async () => {
+      const reached = new Set<string>()
+      await run(old, 1, isUpgraded, steps, reached)
+      expect([...reached]).to.include.members(reaches)
+    })
+
+  it('agree with a model through random steps', async function () {
+    this.timeout(600_000)
+    const steps = fc.array(step, { minLength: 24, maxLength: 24 })
+    const property = fc.asyncProperty(fc.nat(), fc.boolean(), steps, (...all) => run(old, ...all))
+    await fc.assert(property, { numRuns: sized(8, 60), endOnFailure: true })
+  })
 })
