@@ -8,13 +8,14 @@
  * - H3, H4: A member is safe to stop if every group has at least three replicas, and all members are ready.
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
+ * - I1 to I3: Built indexes are guarded and agree with their values, also in a store that is restored from a backup.
  * - Q8: The queue becomes empty, and its workers close.
  * - X6: Every transaction call ends, a new one commits, and no prepared part or commit record remains.
  *
  * Finally all nodes lose power at once, and all committed data must survive.
  */
 
-import { toLatin1 } from '../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../src/base/bytes.js'
 import { OutcomeUnknownError } from '../../src/base/errors.js'
 import { nodeOf } from '../../src/base/node-id.js'
 import { missingGroups } from '../../src/cluster/balance/rebalance-plan.js'
@@ -38,12 +39,14 @@ import type { UnfinishedState } from './checks/reference-steps.js'
 import type { RequestLedger } from './checks/requests.js'
 import type { StateDamage } from './checks/state-damage.js'
 import type { NodeBackups } from './clients/backups.js'
+import type { NodeIndexes } from './clients/indexes.js'
 import type { NodeLockers } from './clients/lockers.js'
 import type { NodeQueues } from './clients/queues.js'
 import type { NodeTransactions } from './clients/transactions.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
 import { describeCluster } from './describe-cluster.js'
+import { isKeyOfViews } from './index-plan.js'
 import { keyName, keyNumbers } from './keys.js'
 import { healthyNetwork, type SimulatedNetwork } from './network.js'
 import type { NodePlan } from './plan.js'
@@ -66,6 +69,7 @@ export interface HealingEnvironment {
   readonly backups: NodeBackups
   readonly lockers: NodeLockers
   readonly queues: NodeQueues | undefined
+  readonly indexes: NodeIndexes | undefined
   readonly history: History
   /** Returns the latest committed cluster map. */
   map(): ClusterMap
@@ -98,7 +102,7 @@ export class NodeHealing {
   }
 
   async run(): Promise<void> {
-    const { trace, nodes, checker, workload, backups, lockers } = this.#environment
+    const { trace, nodes, checker, workload, backups, lockers, indexes, network } = this.#environment
     trace('-', 'heal')
     this.#clearFaults()
     // Nodes that were paused may only now discover that their disk has failed.
@@ -114,11 +118,14 @@ export class NodeHealing {
         `${workload.pending} operations and ${backups.pending} backups are still pending long after their deadlines`,
       )
     await this.#drainQueue()
-    if ((this.#environment.plan.transactions?.length ?? 0) > 0) await this.#finishTransactions()
+    await this.#awaitIndexCalls()
+    const { transactions = [], indexCalls = [] } = this.#environment.plan
+    if (transactions.length + indexCalls.length > 0) await this.#finishTransactions()
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#awaitPins()
     await this.#settleMoves()
     await this.#awaitExpiry()
+    await this.#examineIndexes()
     await this.#converge()
     if (this.#environment.damage.wasDamaged()) await this.#compare(['equal', 'repaired'])
     await this.#readAll('after healing')
@@ -139,6 +146,7 @@ export class NodeHealing {
     await this.#awaitWatchers('after all power failed')
     await this.#compare(['equal'])
     await this.#checkHealth()
+    if (backups.sample !== undefined) await indexes?.examineRestored(network, backups.sample)
     checker.reach('healed')
   }
 
@@ -264,13 +272,36 @@ export class NodeHealing {
       this.#fail('Q8', `${queues.workers} queue workers do not close`)
   }
 
+  async #awaitIndexCalls(): Promise<void> {
+    const { indexes } = this.#environment
+    if (indexes !== undefined && !(await this.#eventually(() => indexes.pending === 0)))
+      this.#fail('R18', `${indexes.pending} calls on views are still pending long after their deadlines`)
+  }
+
+  async #examineIndexes(): Promise<void> {
+    const { indexes, plan } = this.#environment
+    if (indexes === undefined) return
+    const nodes = this.#servingNodes()
+    const wait = { timeoutMs: this.#timeLimitUs / 1000 }
+    await this.#runOnNode(nodes[plan.seed % nodes.length]!, 'a repair of the indexes', ({ kv }) =>
+      indexes.examine(kv, wait),
+    )
+    await this.#awaitResolution()
+    await this.#awaitExpiry()
+  }
+
   async #finishTransactions(): Promise<void> {
-    const { transactions, checker, plan } = this.#environment
+    const { transactions, plan } = this.#environment
     if (!(await this.#eventually(() => transactions.pending === 0)))
       this.#fail('X6', `${transactions.pending} transactions are still pending long after their deadlines`)
     const nodes = this.#servingNodes()
     const node = nodes[plan.seed % nodes.length]!
     await this.#runOnNode(node, 'a transaction', ({ kv }) => transactions.runLast(kv, this.#timeLimitUs / 1000), 'X6')
+    await this.#awaitResolution()
+  }
+
+  async #awaitResolution(): Promise<void> {
+    const { checker, plan } = this.#environment
     // A shard that is between two groups shows its records only once it has arrived.
     await this.#settleMoves()
     const isUnfinished = ({ parts, commits }: UnfinishedState) => parts.length + commits.length > 0
@@ -356,7 +387,7 @@ export class NodeHealing {
     try {
       await put()
     } catch (error) {
-      const hasMoved = map().moved?.some(({ shard }) => shard === shardOf(Buffer.from(key), plan.shards))
+      const hasMoved = map().moved?.some(({ shard }) => shard === shardOf(fromLatin1(key), plan.shards))
       const mayBeUnknown = world.nowUs >= sessionEndUs || hasMoved
       if (!(error instanceof OutcomeUnknownError && mayBeUnknown)) throw error
       await put()
@@ -371,7 +402,7 @@ export class NodeHealing {
     const { plan } = this.#environment
     for (let number = 0; ; number++) {
       const key = `a-fresh-${number}`
-      if (shardOf(Buffer.from(key), plan.shards) % plan.groups === group) return key
+      if (shardOf(fromLatin1(key), plan.shards) % plan.groups === group) return key
     }
   }
 
@@ -413,7 +444,7 @@ export class NodeHealing {
           return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(ownership)}`
         if (ownership.phase === OwnershipPhase.serving) continue
         for (const key of checker.writes.keys())
-          if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(Buffer.from(key)))
+          if (shardOf(fromLatin1(key), plan.shards) === shard && replica.machine.read(fromLatin1(key)))
             return `${replica.member} still has ${key} in group ${replica.group}`
       }
     }
@@ -474,7 +505,7 @@ export class NodeHealing {
     const keys = [...new Set([...keyNumbers(plan.keys).map(keyName), ...expected.keys()])]
     const node = nodes[world.stream(`reader ${when}`).integer(0, nodes.length - 1)]!
     const found = await this.#runOnNode(node, 'a read of every key', ({ kv }) =>
-      kv.getMany(keys, { timeoutMs: this.#timeLimitUs / 1000 }),
+      kv.getMany(keys.map(fromLatin1), { timeoutMs: this.#timeLimitUs / 1000 }),
     )
     for (const [position, key] of keys.entries()) {
       const entry = found[position]
@@ -490,7 +521,7 @@ export class NodeHealing {
     const scanned = await this.#runOnNode(node, 'a scan of all keys', async ({ kv }) => {
       const entries: [string, number][] = []
       for await (const { key, version } of kv.scan({ timeoutMs: this.#timeLimitUs / 1000 }))
-        entries.push([Buffer.from(key).toString('utf8'), version])
+        entries.push([toLatin1(key), version])
       return entries
     })
     const wanted = [...expected]
@@ -537,7 +568,7 @@ export class NodeHealing {
         }
         for (let shard = 0; shard < plan.shards && replica.group !== metaGroup; shard++) {
           const entries = [...reference.values].filter(([, each]) => each.shard === shard)
-          const bytes = entries.reduce((sum, [key, { value }]) => sum + Buffer.byteLength(key) + value.length, 0)
+          const bytes = entries.reduce((sum, [key, { value }]) => sum + key.length + value.length, 0)
           const size = replica.machine.loadOf(shard)
           if (size.keys !== entries.length || size.bytes !== bytes)
             this.#fail(
@@ -545,6 +576,15 @@ export class NodeHealing {
               `${member.name} counts ${size.keys} keys of ${size.bytes} bytes in shard ${shard} ${when}, but the log has ${entries.length} of ${bytes}`,
             )
           if (!reference.serves(shard)) continue
+          const [guards, wanted] = [replica.machine.guards, reference.guards].map((each) =>
+            each
+              .covering(shard)
+              .map(({ prefix, revision }) => `${prefix} at ${revision}`)
+              .sort()
+              .join(),
+          )
+          if (guards !== wanted)
+            this.#fail('I3', `${member.name} guards [${guards}] in shard ${shard} ${when}, but the log has [${wanted}]`)
           const { generation = 0, parts, commits } = replica.machine.locks.recordOf(shard) ?? {}
           const unfinished = (parts?.size ?? 0) + (commits?.size ?? 0)
           if (unfinished > 0 || generation !== reference.steps.at(shard).generation)
@@ -554,7 +594,7 @@ export class NodeHealing {
             )
         }
         for (const [key, { version, revision, value }] of reference.values) {
-          const record = replica.machine.read(Buffer.from(key))
+          const record = replica.machine.read(fromLatin1(key))
           if (record?.version !== version || record.revision !== revision || toLatin1(record.value) !== value) {
             this.#fail(
               'R14',
@@ -589,21 +629,28 @@ export class NodeHealing {
     for (const [, { reference }] of checker.groups) {
       for (const key of reference.expiredKeys) expiredKeys.add(key)
     }
-    const records = [...history.operations, ...checker.commitOrder.historyRecords()]
+    const records = [...history.operations.map(withLatin1Key), ...checker.commitOrder.historyRecords()]
     for (const [key, operations] of byKey(records)) {
       const problem = checkKeyHistory(operations, writes.get(key) ?? [])
       if (problem !== null) this.#fail('K1', `Key "${key}": ${problem}`)
     }
     // Cross-check with the search-based checker. It does not see the log, so keys that expired are excluded. If the
     // search finishes within its budget, both checkers must agree. The history lacks the plain calls on lists, and the
-    // writes of the queue, whose keys the workload's scans see.
+    // writes of the queue and the views, whose keys the workload's scans see.
     const searched = records.filter(
-      ({ key }) => !expiredKeys.has(key) && !key.startsWith(listPrefix) && !key.startsWith(queuePrefix),
+      ({ key }) =>
+        !expiredKeys.has(key) && !key.startsWith(listPrefix) && !key.startsWith(queuePrefix) && !isKeyOfViews(key),
     )
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
     else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)
   }
+}
+
+/** A history has the keys that are not text in hexadecimal. */
+function withLatin1Key(operation: Operation): Operation {
+  const { key } = operation
+  return key.startsWith('0x') ? { ...operation, key: toLatin1(Buffer.from(key.slice(2), 'hex')) } : operation
 }
 
 function byKey(operations: readonly Operation[]): Map<string, Operation[]> {

@@ -13,6 +13,7 @@ import type { ReadConsistency } from '../../src/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/device.js'
 import { type IdentityTrial, planIdentityTrials } from './identity-plan.js'
+import { type IndexPlan, randomIndexCalls } from './index-plan.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import { healthyNetwork, type NetworkModel } from './network.js'
 import {
@@ -117,7 +118,7 @@ export interface PlannedTuning {
   readonly historyBytes: number
 }
 
-export interface NodePlan extends QueuePlan {
+export interface NodePlan extends QueuePlan, IndexPlan {
   readonly seed: number
   readonly nodes: number
   readonly groups: number
@@ -273,6 +274,7 @@ export function generateNodePlan(seed: number): NodePlan {
     snapshots: generateSnapshots(shape),
     locks: generateLocks(shape),
     ...randomQueue(shape),
+    ...randomIndexCalls(shape),
     moves: generateMoves(shape, shards),
     groupChanges: generateGroupChanges(shape),
     stopTrials: randomStopTrials(shape),
@@ -319,7 +321,10 @@ function withoutCopies(plan: NodePlan): NodePlan {
  * Returns an outage plan, whose only faults are one of each given kind, in turn. Nothing else in it delays a call, so the
  * time to recover has a bound (checks/recovery.ts). It lacks the clients that hold back responses or kill processes.
  */
-export function withOutages({ queue: _, ...plan }: NodePlan, kinds: readonly LinkFaultKind[]): NodePlan {
+export function withOutages(
+  { queue: _, indexCalls: _calls, ...plan }: NodePlan,
+  kinds: readonly LinkFaultKind[],
+): NodePlan {
   const random = new SeededRandom(plan.seed, 'outages')
   const faults: PlannedFault[] = []
   let atUs = 2_000_000

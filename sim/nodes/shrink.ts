@@ -60,6 +60,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('faults')
   await minimise('locks')
   await minimise('jobs')
+  await minimise('indexCalls')
   await minimise('moves')
   await minimise('groupChanges')
   await minimise('comparisons')
@@ -93,6 +94,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
       | 'transactions'
       | 'locks'
       | 'jobs'
+      | 'indexCalls'
       | 'moves'
       | 'groupChanges'
       | 'comparisons'

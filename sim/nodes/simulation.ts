@@ -28,6 +28,7 @@ import { StoredStates } from './checks/stored-states.js'
 import { observeTransactionRequests } from './checks/transaction-requests.js'
 import { NodeBackups } from './clients/backups.js'
 import { NodeComparisons } from './clients/comparisons.js'
+import { NodeIndexes } from './clients/indexes.js'
 import { ProcessLeases } from './clients/leases.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
 import { MirrorReader } from './clients/mirrors.js'
@@ -166,7 +167,7 @@ class NodeSimulation {
       onReplica: (name, replica) => this.#onReplica(byName.get(name)!, replica),
     })
     this.requests.observe(this.seams)
-    observeTransactionRequests(this.seams, this.checker, environment.violation)
+    observeTransactionRequests(this.seams, this.checker, this.world, environment.violation)
     const states = { world: this.world, checker: this.checker, members: this.members, violation: environment.violation }
     this.damage = new StateDamage(states, this.seams)
     this.#storedStates = new StoredStates({ ...states, damage: this.damage }, this.seams)
@@ -264,6 +265,7 @@ class NodeSimulation {
     const snapshots = new NodeSnapshots({ ...readers, backups, ledger: transactions.ledger }, this.seams)
     const lockers = new NodeLockers(clients, this.seams)
     const queues = plan.queue && new NodeQueues(faultyClients, plan.queue)
+    const indexes = plan.indexCalls && new NodeIndexes(clients, this.seams)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)
     const recovery = plan.checksRecovery ? new RecoveryCheck(this, clients.violation) : null
@@ -283,6 +285,7 @@ class NodeSimulation {
     for (const mirror of mirrors) mirror.stop()
     lockers.stop()
     queues?.stop()
+    indexes?.stop()
     moves.stop()
     comparisons.stop()
     await new StopTrials(this, faults).run()
@@ -303,6 +306,7 @@ class NodeSimulation {
       backups,
       lockers,
       queues,
+      indexes,
       history: this.history,
       map: this.map,
       replicas: this.replicas,

@@ -7,6 +7,7 @@
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { DiskModel } from '../disk/device.js'
 import { planIdentityTrials } from '../identity-plan.js'
+import { everyIndexCall, generateIndexCalls, type IndexMix, plainCalls } from '../index-plan.js'
 import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
@@ -38,6 +39,7 @@ interface Direction {
   readonly valueBytes?: number
   readonly transactions?: Partial<TransactionMix>
   readonly queue?: QueueMix
+  readonly indexes?: Partial<IndexMix>
   readonly watches?: number
   readonly backups?: number
   readonly snapshots?: { readonly count: number; readonly prefix?: string; readonly isDisturbed?: boolean }
@@ -83,6 +85,13 @@ const busyQueue: QueueMix = {
   idShare: 0.3,
   cancelShare: 0.2,
   closeShare: 0.3,
+}
+const oneRelease: IndexMix = {
+  count: 100,
+  calls: everyIndexCall,
+  releases: ['first'],
+  hasOldClient: false,
+  numbers: 1000,
 }
 
 /** Most transactions count the keys of a tag, and write beside them. The others write one of `homes`, and such a key. */
@@ -586,6 +595,42 @@ const directions = {
     ...stopping({ faults: ['isolate'], delays: [20], endingShare: 1 }),
     tuning: { maxAppendBytes: 1, maxInflightBytes: 1 },
   },
+  /** Plain writes race with builds and drops, whose requests arrive late or twice. */
+  indexBuilds: {
+    ...acrossGroups,
+    duration: 20,
+    indexes: { count: 200, calls: [...plainCalls, 'plain-transaction', 'build', 'build', 'drop'] },
+    network: { repeatRate: 0.1, heldRate: 0.02 },
+  },
+  /** Releases with other functions, and a process of 0.4.0, write beside each other's builds and repairs. */
+  indexReleases: {
+    ...acrossGroups,
+    duration: 30,
+    faults: ['kill'],
+    faultInterval: 8,
+    indexes: {
+      calls: ['put', 'put', 'put', 'plain-put', 'plain-transaction', 'build', 'repair'],
+      releases: ['first', 'reformatted', 'changed'],
+      hasOldClient: true,
+    },
+  },
+  /** Guarded shards move, and are backed up. */
+  indexesInMoves: {
+    ...acrossGroups,
+    shards: 4,
+    duration: 20,
+    moves: 12,
+    backups: 2,
+    indexes: { count: 60, calls: [...plainCalls, 'put', 'put', 'build'] },
+  },
+  /** Guards change while followers are cut off, which then receive snapshots. */
+  indexesInSnapshots: {
+    operations: 30,
+    faults: ['isolate'],
+    atLeader: 0,
+    tuning: shortLogs,
+    indexes: { count: 60, calls: ['plain-put', 'plain-put', 'build', 'drop'] },
+  },
 } as const satisfies Record<string, Direction>
 
 export type DirectedPlanName = keyof typeof directions
@@ -702,6 +747,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
     operations: operations.sort((one, other) => one.atUs - other.atUs),
     transactions: generateTransactions(shape, mix),
     ...(direction.queue && generateQueue(shape, direction.queue)),
+    ...(direction.indexes && generateIndexCalls(shape, { ...oneRelease, ...direction.indexes })),
     watches: requests(direction.watches, () => ({
       atUs: 0,
       of: 'all' as const,

@@ -36,6 +36,7 @@ import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
 import { copyMutations } from './copy-mutations.js'
 import { damageMutations } from './damage-mutations.js'
+import { guardMutations } from './guard-mutations.js'
 import { healthMutations } from './health-mutations.js'
 import { identityMutations } from './identity-mutations.js'
 import { indexMutations } from './index-mutations.js'
@@ -565,6 +566,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...placementMutations,
   ...zoneMutations,
   ...indexMutations,
+  ...guardMutations,
   ...migrationMutations,
   ...damageMutations,
   ...transactionMutations,

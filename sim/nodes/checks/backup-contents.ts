@@ -4,7 +4,7 @@
  *
  * Invariant: commit records are not consulted, so one that is forgotten too early shows as a difference.
  */
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import type { SavedExpiry } from '../../../src/kv/codec/saved-entry.js'
 import { keepExpiry } from '../../../src/kv/footprint.js'
 import { shardOf } from '../../../src/kv/sharding.js'
@@ -34,7 +34,7 @@ export function expectedBackup(
     const { reference } = checker.group(group)
     const revisions = Array.from({ length: shards }, () => 0)
     for (const [key, writes] of reference.writes) {
-      const shard = shardOf(Buffer.from(key), shards)
+      const shard = shardOf(fromLatin1(key), shards)
       if (!reference.serves(shard, index)) continue
       revisions[shard] = Math.max(revisions[shard]!, writes.findLast((write) => write.index <= index)?.revision ?? 0)
       const state = stateAt(writes, index)

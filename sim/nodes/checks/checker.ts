@@ -18,6 +18,7 @@
  * - L4: Nothing expires before its TTL has passed, measured in true time between the proposals.
  * - R15: A read is served from a state that includes every write that was acknowledged before the read was requested.
  * - R20: A member whose log is gone never runs again.
+ * - I3: A guard refuses exactly the puts that the reference machine's does, and moves with its shards.
  * - S1: At most one group serves a shard.
  * - D1: A node loads exactly what it stored.
  */
@@ -129,6 +130,8 @@ export class NodeInvariants {
         commitOrder: this.commitOrder,
         reach: (state) => this.reach(state),
         sourceOf: (shard, epoch, group) => this.#sourceOf(shard, epoch, group),
+        onUnguarded: (shard, prefix) =>
+          this.violation('I3', `Group ${id} installs shard ${shard} without the guard of ${prefix}`),
         onKept: (shard, group) => {
           this.reach('shard-kept')
           this.#checkUnserved(shard, group)

@@ -47,6 +47,7 @@ export class CommitOrder {
   readonly #attempts = new Map<string, PreparedAttempt>()
   readonly #decisions: Decision[] = []
   readonly #plainEffects: Effect[] = []
+  readonly #listeners: ((writes: Writes) => void)[] = []
   #now = 0
 
   constructor(environment: CommitOrderEnvironment) {
@@ -56,6 +57,11 @@ export class CommitOrder {
   /** The current position, which is the number of changes so far. */
   get now(): number {
     return this.#now
+  }
+
+  /** Reports each change, once `now` is its position. */
+  onChange(listener: (writes: Writes) => void): void {
+    this.#listeners.push(listener)
   }
 
   stateAt(position: number): StoreState {
@@ -129,6 +135,7 @@ export class CommitOrder {
       if (!this.#values.has(key)) this.#values.set(key, [])
       this.#values.get(key)!.push({ position, value })
     }
+    for (const listener of this.#listeners) listener(writes)
   }
 
   /** Returns the writes of all transactions as history records. Each takes effect at the very time of its commit. */

@@ -5,7 +5,6 @@
  * Invariants:
  * 1. Every state of a shard is kept with its log index, so that a backup can be compared with it later.
  * 2. The limits on the number of parts and records are not modelled, because no plan reaches them.
- * 3. Keys are ASCII, so their Latin-1 names in a step equal the reference machine's keys.
  */
 import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../../src/base/bytes.js'
@@ -21,6 +20,7 @@ import {
 import type { Access, Footprint, KeyRead, KeyWrite } from '../../../src/kv/footprint.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownResponse } from './effects.js'
+import type { ReferenceGuards } from './reference-guards.js'
 
 /** Stands for the body of a conflict, which may name any of the contended keys. */
 export const contendedKey = 'a key'
@@ -52,6 +52,7 @@ export interface UnfinishedState {
 export interface StepsHost {
   readonly group: number
   readonly commitOrder: CommitOrder
+  readonly guards: ReferenceGuards
   serves(shard: number): boolean
   revisionOfShard(shard: number): number
   read(key: string): StoredKey | undefined
@@ -183,6 +184,8 @@ export class ReferenceSteps {
     const host = this.#host
     const hasChanged = footprint.reads.some((read) => !matches(read, host.read(read.name)))
     if (hasChanged || this.isLocked(shard, footprint, ownId)) return applied(StepOutcome.conflict, 0, [], contendedKey)
+    const response = host.guards.refusal(footprint.writes)
+    if (response !== null) return { response, effects: [] }
     const isLost = ({ expiry }: KeyWrite) => typeof expiry === 'object' && !host.hasLease(shard, toLatin1(expiry))
     return footprint.writes.some(isLost) ? applied(StepOutcome.leaseLost) : null
   }

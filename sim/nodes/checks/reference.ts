@@ -17,9 +17,10 @@
  * 5. When a group installs a shard, it atomically receives the state that the shard had in the group that froze it. The
  *    transfer itself is not modelled.
  * 6. No command and no expiry changes a key that a prepared part has locked (reference-steps.ts).
+ * 7. No put that respects guards passes one (reference-guards.ts).
  */
 
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
 import type { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
@@ -66,6 +67,7 @@ import type { Invariant } from '../../violation.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownRequest, KnownResponse, ReferenceExpiry } from './effects.js'
 import { stateAt } from './known-order.js'
+import { ReferenceGuards } from './reference-guards.js'
 import { contendedKey, ReferenceSteps } from './reference-steps.js'
 
 export interface ReferenceValue {
@@ -85,9 +87,10 @@ export function requestName(session: Uint8Array, shard: number, sequence: number
 /** Converts the body of a response to a string that can be compared. */
 export function describeBody(
   { type, value }: Pick<Command, 'type' | 'value'>,
-  { body, version }: Pick<CommandResult, 'body' | 'version'>,
+  { body, version, status }: Pick<CommandResult, 'body' | 'version'> & { readonly status?: CommandStatus },
 ): string | undefined {
   if (body === undefined) return undefined
+  if (status === CommandStatus.guarded) return toLatin1(body)
   if (type === CommandType.step)
     return version === StepOutcome.done ? readNumbers(new Reader(body)).join() : contendedKey
   if (type !== CommandType.transaction) return toLatin1(body)
@@ -111,6 +114,7 @@ function invariantOfMismatch(
 ): Invariant {
   const isOnlyOne = (status: CommandStatus) => (actual.status === status) !== (expected.status === status)
   if (isOnlyOne(CommandStatus.moved)) return 'S1'
+  if (actual.status === CommandStatus.guarded || expected.status === CommandStatus.guarded) return 'I3'
   if (isOnlyOne(CommandStatus.again)) return 'X11'
   if (isOnlyOne(CommandStatus.leaseLost)) return 'L4'
   if (actual.status !== expected.status || actual.version === expected.version) return 'R14'
@@ -154,6 +158,8 @@ interface ReferenceShard {
   owner: ShardOwner | null
   /** The epoch of the move that is bringing the shard to this group, or 0. */
   arriving: number
+  /** The number of parts of that move that have arrived, and the prefixes of the guards in them. */
+  arrived: { readonly parts: number; readonly guards: readonly string[] }
 }
 
 export interface ReferenceOptions {
@@ -170,6 +176,8 @@ export interface ReferenceOptions {
   readonly sourceOf: (shard: number, epoch: number, group: number) => ReferenceMachine
   /** Called before the group resumes serving a shard whose move was cancelled. */
   readonly onKept: (shard: number, group: number) => void
+  /** Called when a shard is installed without a guard that it had. */
+  readonly onUnguarded: (shard: number, prefix: string) => void
   readonly commitOrder: CommitOrder
   readonly reach: (state: string) => void
 }
@@ -191,7 +199,13 @@ const minInteger = -(2n ** 63n)
 const maxInteger = 2n ** 63n - 1n
 const number = /^(0|-?[1-9][0-9]{0,18})$/
 
-const keyText = (key: Uint8Array): string => Buffer.from(key).toString('utf8')
+/** Lists the keys that a command may put, in either branch of a `txn`. None of these puts maintains an index. */
+function putsOf({ type, key, value }: Command): { name: string; viewLength: number }[] {
+  const steps = type === CommandType.transaction ? readTransaction(value!).branches.flat() : []
+  const isPut = type === CommandType.put || type === CommandType.increment
+  const puts = isPut ? [{ key }] : steps.filter(({ kind }) => kind === StepKind.put)
+  return puts.map((put) => ({ name: toLatin1(put.key), viewLength: 0 }))
+}
 
 export class ReferenceMachine {
   /** The current values, by key. */
@@ -202,6 +216,7 @@ export class ReferenceMachine {
   readonly requests = new Map<string, KnownRequest>()
   /** The prepared parts, commit records and generations. */
   readonly steps: ReferenceSteps
+  readonly guards: ReferenceGuards
   readonly #shards = new Map<number, ReferenceShard>()
   /** The sessions, by session id and shard. */
   readonly #sessions = new Map<string, ReferenceSession>()
@@ -230,7 +245,9 @@ export class ReferenceMachine {
 
   constructor(options: ReferenceOptions) {
     this.#options = options
+    this.guards = new ReferenceGuards(options.shards, options.reach)
     this.steps = new ReferenceSteps({
+      guards: this.guards,
       group: options.group,
       commitOrder: options.commitOrder,
       serves: (shard) => this.serves(shard),
@@ -253,7 +270,7 @@ export class ReferenceMachine {
   }
 
   #shardOf(key: string): number {
-    return shardOf(Buffer.from(key, 'utf8'), this.#options.shards)
+    return shardOf(fromLatin1(key), this.#options.shards)
   }
 
   /** Returns the offset of a shard's time from the group's time. */
@@ -293,7 +310,9 @@ export class ReferenceMachine {
     const setServed = (serves: boolean) => {
       shard.ownership = [...shard.ownership, { index, isServed: serves }]
     }
+    if (isDone) this.#moveGuards(entry)
     if (entry.action === MoveAction.freeze && isDone && isServed) {
+      this.guards.freeze(number)
       shard.owner = { group: entry.group, epoch }
       setServed(false)
     } else if (entry.action === MoveAction.resume && !isServed && shard.owner?.epoch === epoch) {
@@ -303,6 +322,7 @@ export class ReferenceMachine {
     } else if (entry.action === MoveAction.arrive && isDone && shard.arriving !== epoch) {
       shard.owner = { group: entry.group, epoch: epoch - 1 }
       shard.arriving = epoch
+      shard.arrived = { parts: 0, guards: [] }
     } else if (entry.action === MoveAction.arrive && reason === MoveRefusal.unclean && shard.arriving > 0) {
       shard.owner = { group: shard.owner!.group, epoch: shard.arriving + 1 }
       shard.arriving = 0
@@ -310,9 +330,22 @@ export class ReferenceMachine {
       shard.owner = { group: entry.group, epoch: epoch + 1 }
       shard.arriving = 0
     } else if (entry.action === MoveAction.install && isDone && shard.arriving === epoch) {
-      this.#installShard(index, number, this.#options.sourceOf(number, epoch, this.#options.group), entry.state)
+      const source = this.#options.sourceOf(number, epoch, this.#options.group)
+      const missing = source.guards.missingFrom(number, shard.arrived.guards)
+      if (missing !== undefined) this.#options.onUnguarded(number, missing.prefix)
+      this.#installShard(index, number, source, entry.state)
       setServed(true)
     }
+  }
+
+  /** Applies what a successful step of a move does to the guards. A repeated step succeeds too, but does nothing. */
+  #moveGuards(entry: MoveEntry): void {
+    const shard = this.#shard(entry.shard)
+    const { arriving, arrived, owner } = shard
+    if (entry.action === MoveAction.release && owner?.epoch === entry.epoch) this.guards.release(entry.shard)
+    if (entry.action !== MoveAction.fill && entry.action !== MoveAction.install) return
+    if (arriving !== entry.epoch || arrived.parts !== entry.part) return
+    shard.arrived = { parts: entry.part + 1, guards: [...arrived.guards, ...this.guards.adopt(entry.records)] }
   }
 
   /** Takes over a shard's state from another group, effective from this index. */
@@ -395,7 +428,7 @@ export class ReferenceMachine {
     for (const [key, writes] of this.writes) {
       const shard = this.#options.group === metaGroup ? metaShard : this.#shardOf(key)
       if (shard !== (onlyShard ?? shard) || !this.serves(shard, index)) continue
-      const record = read(Buffer.from(key))
+      const record = read(fromLatin1(key))
       const state = stateAt(writes, index)
       const actual = JSON.stringify(record && [record.version, record.revision, toLatin1(record.value)])
       const expected = JSON.stringify(state && [state.version, state.revision, state.value])
@@ -422,7 +455,7 @@ export class ReferenceMachine {
     for (const [position, { response, isRepeat }] of expected.entries()) {
       const { status, version, revision, body } = results[position]!
       const isSame = status === response.status && version === response.version && revision === response.revision
-      if (isSame && describeBody(commands[position]!, { body, version }) === response.bodyText) continue
+      if (isSame && describeBody(commands[position]!, { body, version, status }) === response.bodyText) continue
       return isRepeat ? 'K3' : invariantOfMismatch(commands[position]!, results[position]!, response)
     }
     return null
@@ -495,7 +528,7 @@ export class ReferenceMachine {
       if (command.sequence < record.lowWater)
         return { response: { status: CommandStatus.stale, version: 0, revision: 0, bodyText: undefined }, isRepeat }
       if (first !== undefined) {
-        // The response body of a request that had no effect is not retained.
+        // The response body of a request that had no effect is not retained, except for a step that met no conflict.
         const { bodyText } = first.response
         const isCommit = command.type === CommandType.step && bodyText !== contendedKey
         const isKept = bodyText === undefined || first.effects.length > 0 || isCommit
@@ -520,6 +553,12 @@ export class ReferenceMachine {
   #run(index: number, command: Command): { response: KnownResponse; effects: readonly Effect[] } {
     const { type, shard } = command
     if (type === CommandType.step) return this.steps.apply(index, shard, command.value!)
+    if (type === CommandType.guard) {
+      this.guards.change(toLatin1(command.key), command.value!)
+      return { response: { status: CommandStatus.ok, version: 0, revision: 0, bodyText: undefined }, effects: [] }
+    }
+    const refusal = command.respectsGuards ? this.guards.refusal(putsOf(command)) : null
+    if (refusal !== null) return { response: refusal, effects: [] }
     if (this.#isLocked(command)) {
       this.#options.reach('write-met-lock')
       const response = { status: CommandStatus.again, version: lockedVersion, revision: 0, bodyText: undefined }
@@ -538,7 +577,7 @@ export class ReferenceMachine {
     const steps = type === CommandType.transaction ? branches.flat() : [{ kind: StepKind.put, key }]
     const reads = [...(fence === undefined ? [] : [fence]), ...compares, ...steps]
     const writes = steps.filter(({ kind }) => kind !== StepKind.get)
-    const nameOf = (each: { readonly key: Uint8Array }) => keyText(each.key)
+    const nameOf = (each: { readonly key: Uint8Array }) => toLatin1(each.key)
     return this.steps.isLocked(shard, accessOf(reads.map(nameOf), writes.map(nameOf)))
   }
 
@@ -606,6 +645,7 @@ export class ReferenceMachine {
         ownership: [{ index: 0, isServed: this.#options.isInitial(shard) }],
         owner: null,
         arriving: 0,
+        arrived: { parts: 0, guards: [] },
       }
       this.#shards.set(shard, state)
     }
@@ -616,10 +656,10 @@ export class ReferenceMachine {
     const { stampMs, items } = readExpiryEntry(data)
     this.#timeMs = Math.max(this.#timeMs, stampMs)
     for (const { kind, shard, sinceMs, ttlMs, id } of items) {
-      const downtimeMs = kind === ExpiryKind.key ? this.#downtimeMs(shard, keyText(id)) : 0
+      const downtimeMs = kind === ExpiryKind.key ? this.#downtimeMs(shard, toLatin1(id)) : 0
       if (!this.serves(shard) || this.#timeIn(shard) + downtimeMs <= sinceMs + ttlMs) continue
       if (kind === ExpiryKind.key) {
-        const key = keyText(id)
+        const key = toLatin1(id)
         const expiry = this.values.get(key)?.expiry
         if (expiry === undefined || !('expiresAtMs' in expiry) || expiry.expiresAtMs !== sinceMs) continue
         this.#options.onExpired(`key ${key}`, lastUs - expiry.sinceUs, expiry.ttlMs)
@@ -700,7 +740,7 @@ export class ReferenceMachine {
       changes: new Map<string, StoredValue | null>(),
     })
     if (fence !== undefined) {
-      const guard = this.values.get(keyText(fence.key))
+      const guard = this.values.get(toLatin1(fence.key))
       if ((guard?.revision ?? 0) !== fence.revision)
         return without(CommandStatus.fenced, guard?.version ?? 0, guard?.revision ?? 0)
     }
@@ -712,7 +752,7 @@ export class ReferenceMachine {
       const revision = changes.size === 0 ? raised - 1 : raised
       return { response: { status: CommandStatus.ok, version: 0, revision, bodyText }, changes }
     }
-    const key = keyText(command.key)
+    const key = toLatin1(command.key)
     const before = this.values.get(key)
     const version = before?.version ?? 0
     const revision = before?.revision ?? 0
@@ -767,7 +807,7 @@ export class ReferenceMachine {
     const succeeded = compares.every((compare) => this.#holds(compare))
     const changes = new Map<string, StoredValue | null>()
     const steps = branches[succeeded ? 0 : 1].map(({ kind, key: bytes, value, lifetime: requested }) => {
-      const key = keyText(bytes)
+      const key = toLatin1(bytes)
       const change = changes.get(key)
       const stored = this.values.get(key)
       const now = change === undefined ? stored && { ...stored } : change && { ...change, revision: raised }
@@ -796,7 +836,7 @@ export class ReferenceMachine {
   }
 
   #holds({ key, version, revision, value, isAbsent }: KeyCondition): boolean {
-    const stored = this.values.get(keyText(key))
+    const stored = this.values.get(toLatin1(key))
     return (
       (version ?? stored?.version ?? 0) === (stored?.version ?? 0) &&
       (revision ?? stored?.revision ?? 0) === (stored?.revision ?? 0) &&

@@ -55,7 +55,7 @@ interface TrackedWrite {
 }
 
 const describe = ({ operation: { group, shard, key, type }, process, sequences, outcome }: TrackedWrite): string =>
-  `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease', 'step'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
+  `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease', 'step', 'guard'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
 
 /** Returns the outcome that an error implies for the caller. */
 function outcomeOf({ type, value }: WriteOperation, error: unknown): Outcome {
@@ -285,7 +285,7 @@ export class RequestLedger {
     const { gte, lt, reverse, form, shards } = request
     const expected: [key: string, version: number, revision: number, value: string | null][] = []
     for (const [key, writes] of this.#checker.group(group).reference.writes) {
-      if (shards?.includes(shardOf(Buffer.from(key), this.#shards)) === false) continue
+      if (shards?.includes(shardOf(fromLatin1(key), this.#shards)) === false) continue
       if (key < toLatin1(gte) || (lt !== null && key >= toLatin1(lt))) continue
       const state = stateAt(writes, appliedIndex)
       if (state !== undefined)

@@ -105,7 +105,7 @@ export class StoredStates {
     const index = appliedIndex + 1
     for (const { kind, shard, id } of readExpiryEntry(data).items) {
       if (kind !== ExpiryKind.key || !reference.serves(shard, index)) continue
-      const key = Buffer.from(id).toString()
+      const key = Buffer.from(id).toString('latin1')
       const mustRemain = stateAt(reference.writes.get(key) ?? [], index) !== undefined
       if (mustRemain !== (machine.read(id) !== undefined))
         violation(

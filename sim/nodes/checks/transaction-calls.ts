@@ -16,6 +16,7 @@ import type { KeyValue } from '../../../src/kv/kv.js'
 import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
 import type { TransactionRecord } from '../../serializability/history.js'
 import type { ViolationCode } from '../../violation.js'
+import { isKeyOfViews } from '../index-plan.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
@@ -83,8 +84,8 @@ export class TransactionLedger {
 
   #onCommit(writes: Writes): void {
     const { commitOrder, violation } = this.#environment
-    // The job ledger checks the transactions of the queue.
-    if ([...writes].some(([key]) => key.startsWith(queuePrefix))) return
+    // The job ledger checks the transactions of the queue, and the index ledgers those of the views.
+    if ([...writes].some(([key]) => key.startsWith(queuePrefix) || isKeyOfViews(key))) return
     const description = describeWrites(writes)
     const found = this.#returned.get(description)
     if (found === undefined) return violation('X3', `A commit writes ${description}, which no function has written`)

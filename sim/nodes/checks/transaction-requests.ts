@@ -10,11 +10,13 @@ import { Contender } from '../../../src/shard/client/transactions/contender.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import type { ViolationCode } from '../../violation.js'
 import type { Seams } from '../seams.js'
+import type { World } from '../world.js'
 import type { NodeInvariants } from './checker.js'
 
 export function observeTransactionRequests(
   seams: Seams,
   checker: NodeInvariants,
+  world: World,
   violation: (invariant: ViolationCode, message: string) => void,
 ): void {
   // Each call has its own `remaining` function.
@@ -30,6 +32,8 @@ export function observeTransactionRequests(
   })
   seams.replace(TransactionRequests, 'validate', (validate) => {
     return async function (group, validation, options) {
+      // A side machine has logs of its own.
+      if (world.current === null) return validate.call(this, group, validation, options)
       const { writes, steps } = checker.group(group).reference
       const { shards, reads } = validation
       const writers = () =>

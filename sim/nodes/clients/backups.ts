@@ -60,6 +60,8 @@ export class NodeBackups {
   readonly #environment: BackupsEnvironment
   /** The points in time of all backups and snapshots. */
   readonly points: (Omit<CompletedBackup, 'node'> & { readonly name: string })[] = []
+  /** The bytes of the last backup that was completed during the faults, or else of the first after them. */
+  sample: readonly Uint8Array[] | undefined
   #taken = 0
   /** The process of each backup or write chain in progress. */
   readonly #pending: SimulatedProcess[] = []
@@ -213,6 +215,7 @@ export class NodeBackups {
     }
     onBackup(taken.node, taken.startUs, new Map([...found].map(([key, { value }]) => [key, value])))
     this.#taken++
+    if (!this.#isStopped || this.sample === undefined) this.sample = chunks
     this.points.push({ ...taken, name: `The backup by ${taken.node}` })
     checker.reach(taken.barriers.size > 1 ? 'backup-of-groups' : 'backup-of-group')
   }
@@ -243,6 +246,6 @@ export class NodeBackups {
   }
 }
 
-async function* piecesOf(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Array, void> {
+export async function* piecesOf(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Array, void> {
   yield* chunks
 }

@@ -10,7 +10,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { QuorateError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
 import { mapKey } from '../../../src/cluster/map-keeper.js'
@@ -164,7 +164,7 @@ export class NodeSnapshots {
     )
     compare('P1', 'its count', await snapshot.count(), expected.size)
     const keys = written.map(([key]) => key)
-    const revisions = (await snapshot.getMany(keys)).map((entry) => entry?.revision)
+    const revisions = (await snapshot.getMany(keys.map(fromLatin1))).map((entry) => entry?.revision)
     compare(
       'P1',
       'its single keys',
@@ -173,6 +173,7 @@ export class NodeSnapshots {
     )
     // The TTL of a transaction's write starts when it is resolved, which may be after the pin.
     const expiring = skipped.length > 0 ? undefined : [...expected].find(([, { expiry }]) => typeof expiry === 'number')
-    if (expiring) compare('P1', `the TTL of ${expiring[0]}`, await snapshot.ttlMs(expiring[0]), expiring[1].expiry)
+    if (expiring)
+      compare('P1', `the TTL of ${expiring[0]}`, await snapshot.ttlMs(fromLatin1(expiring[0])), expiring[1].expiry)
   }
 }

@@ -10,7 +10,7 @@
  * - W4: `CompactedError` occurs only if the history is limited, and its cursor never moves backwards.
  * - W5: At the end, every watcher is ready and has received every event.
  */
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/kv/sharding.js'
@@ -138,7 +138,7 @@ class Watcher {
     const missing: [string, KnownWrite][] = []
     for (const [key, writes] of checker.writes) {
       if (!this.#isInRange(key)) continue
-      if (shardOf(Buffer.from(key), plan.shards) !== shard) continue
+      if (shardOf(fromLatin1(key), plan.shards) !== shard) continue
       for (const write of writes) if (write.revision > after && write.revision <= upTo) missing.push([key, write])
     }
     return missing

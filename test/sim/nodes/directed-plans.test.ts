@@ -10,7 +10,12 @@ const stopSituations = [
   ['stopsWithWipedDisks', 'learner'],
   ['stopsBesideMetaGroup', 'node-down'],
 ] as const
-const withOwnTest: readonly string[] = ['corruptLeaders', 'lists', ...stopSituations.map(([name]) => name)]
+const withOwnTest: readonly string[] = [
+  'corruptLeaders',
+  'lists',
+  'indexReleases',
+  ...stopSituations.map(([name]) => name),
+]
 
 describe('the node simulator with a directed plan and no bug', function () {
   this.timeout(600_000)
@@ -35,6 +40,12 @@ describe('the node simulator with a directed plan and no bug', function () {
       }
       expect([...missing]).to.deep.equal([])
     })
+
+  it('finds every value in a repaired index after 0.4.0 and other functions have written', async () => {
+    const { violation, reached } = await runNodeSimulation({ seed: 1, plan: directedPlan('indexReleases', 1) })
+    expect(violation).to.equal(null)
+    expect(reached).to.include.keys('index-bypassed', 'index-repaired-after-bypass', 'index-build-INDEX_MISMATCH')
+  })
 
   it('finishes every contending transaction in time when there are no faults', async () => {
     const { violation, reached } = await runNodeSimulation({ seed: 2, plan: directedPlan('lists', 2) })

@@ -19,7 +19,7 @@ describe('the node simulator', function () {
     const { violations, faults, reached } = await runNodeCampaign({
       firstSeed: 1,
       // The smaller campaign just reaches every state below, so a change to the engine may require more seeds.
-      seeds: sized(16, 40),
+      seeds: sized(17, 40),
       repeatEvery: 0,
     })
     expect(violations).to.deep.equal([])
@@ -66,6 +66,12 @@ describe('the node simulator', function () {
       'job-dead-lettered',
       'job-result',
       'job-write',
+      'put-met-guard',
+      'guard-moved',
+      'guard-lifted',
+      'index-verified',
+      'index-bypassed',
+      'index-guarded-in-restored-store',
       'stop-safe',
       'stop-unsafe',
       'stop-safe-after-healing',

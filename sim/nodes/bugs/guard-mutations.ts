@@ -1,0 +1,141 @@
+/** Injected bugs in what keeps the indexes of views in line with their values: guards, builds and function digests. */
+import { runtimeOf } from '../../../src/base/runtime.js'
+import { pause } from '../../../src/base/waiting.js'
+import { Guards } from '../../../src/engine/machine/guards.js'
+import { Restoration } from '../../../src/engine/machine/restoration.js'
+import { ShardExport } from '../../../src/engine/machine/shard-export.js'
+import { RestoreAction } from '../../../src/kv/codec/restore-entry.js'
+import { guardBackend } from '../../../src/kv/index-guards.js'
+import { digestOf } from '../../../src/kv/views/index-function.js'
+import { IndexSet } from '../../../src/kv/views/index-set.js'
+import { ClientSession } from '../../../src/shard/client/client-session.js'
+import { KvClient } from '../../../src/shard/client/kv-client.js'
+import type { NodeMutation } from './mutation.js'
+
+export const guardMutations: readonly NodeMutation[] = [
+  {
+    name: 'guards-left-behind',
+    violates: ['I3'],
+    plan: 'indexesInMoves',
+    description: 'A shard moves without the guards that cover it',
+    inject: (seams) => seams.replace(ShardExport, 'guards', () => () => []),
+  },
+  {
+    name: 'guards-survive-snapshot',
+    violates: ['I3'],
+    plan: 'indexesInSnapshots',
+    description: 'A replica keeps its cached guards when a snapshot replaces its state',
+    inject: (seams) => seams.replace(Guards, 'invalidate', () => () => {}),
+  },
+  {
+    name: 'restore-sets-no-guards',
+    violates: ['I2'],
+    plan: 'indexesInMoves',
+    description: 'A restore loads built indexes, but does not guard their views',
+    inject: (seams) => {
+      seams.replace(Restoration, 'apply', (apply) => {
+        return function (entry, ...rest) {
+          return apply.call(this, entry.action === RestoreAction.guard ? { ...entry, entries: [] } : entry, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'guard-lifted-at-any-revision',
+    violates: ['I3'],
+    plan: 'indexBuilds',
+    description: 'A late request lifts the guard of a later build',
+    inject: (seams) => {
+      seams.replace(Guards, 'lift', (lift) => {
+        return function (guard) {
+          lift.call(this, { ...guard, revision: Number.POSITIVE_INFINITY })
+        }
+      })
+    },
+  },
+  {
+    name: 'build-scans-before-guard',
+    violates: ['I1'],
+    plan: 'indexBuilds',
+    description: 'A build lists the keys without waiting for its guard',
+    inject: (seams) => {
+      seams.replaceGetter(KvClient, guardBackend, (kv, change) => {
+        if (change === undefined) return undefined
+        return async (guard, isSet, wait) => {
+          if (!isSet) return change(guard, isSet, wait)
+          return void pause(runtimeOf(kv), 100)
+            .then(() => change(guard, isSet, wait))
+            .catch(() => {})
+        }
+      })
+    },
+  },
+  {
+    name: 'commit-steps-pass-guards',
+    violates: ['I3'],
+    plan: 'indexBuilds',
+    description: 'Guards check plain commands, but not the puts of a transaction',
+    inject: (seams) => {
+      seams.replace(Guards, 'refusal', (refusal) => {
+        return function (name, viewLength) {
+          return viewLength === undefined ? refusal.call(this, name) : null
+        }
+      })
+    },
+  },
+  {
+    name: 'commands-pass-guards',
+    violates: ['I1'],
+    plan: 'indexBuilds',
+    description: 'A client does not mark its commands for guards to check',
+    inject: (seams) => {
+      seams.replace(ClientSession, 'encode', (encode) => {
+        return function (writer, writes) {
+          encode.call(this, writer, writes, false)
+        }
+      })
+    },
+  },
+  {
+    name: 'changed-function-not-noticed',
+    violates: ['I4'],
+    plan: 'indexReleases',
+    description: 'A build takes any function for the one with which the index was built',
+    inject: (seams) => {
+      seams.replace(IndexSet, 'indexesIn', (indexesIn) => {
+        return function (catalog) {
+          return indexesIn
+            .call(this, catalog)
+            .map((index) => ({ ...index, functions: { [digestOf(index)]: 'agrees' } }))
+        }
+      })
+    },
+  },
+  {
+    name: 'refused-function-writes',
+    violates: ['I2'],
+    plan: 'indexReleases',
+    description: 'A function that disagrees with the index goes on writing',
+    inject: (seams) => {
+      seams.replace(IndexSet, 'indexesIn', (indexesIn) => {
+        return function (catalog) {
+          return indexesIn.call(this, catalog).map((index) => ({ ...index, isRefused: false }))
+        }
+      })
+    },
+  },
+  {
+    name: 'repair-skips-bypassed-values',
+    violates: ['I1'],
+    plan: 'indexReleases',
+    description: 'A repair adds no entries for the values that 0.4.0 has written past a built index',
+    inject: (seams) => {
+      seams.replace(IndexSet, 'positionsToStore', (positionsToStore) => {
+        return function (index, name, value) {
+          const isSkipped = 'state' in index && index.state === 'ready' && Buffer.from(value ?? []).includes('0.4.0')
+          return positionsToStore.call(this, index, name, isSkipped ? null : value)
+        }
+      })
+    },
+  },
+]
