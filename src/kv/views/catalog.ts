@@ -24,9 +24,10 @@ export interface IndexKind {
 /**
  * - `agrees`: the index had all its entries.
  * - `agreed`: that was so before another function first appeared, which may have written other entries since.
+ * - `due`: it agreed, but a function that only `agreed` has written since, as the old release of a deployment does.
  * - `differs`: it has missed an entry, or another function has repaired one. A process that has it cannot use the index.
  */
-export type Verdict = 'agrees' | 'agreed' | 'differs'
+export type Verdict = 'agrees' | 'agreed' | 'due' | 'differs'
 
 export interface IndexRecord extends IndexKind {
   /** The first part of the keys of its entries. */
@@ -39,6 +40,8 @@ export interface IndexRecord extends IndexKind {
   readonly isGuarded?: true | undefined
   /** What builds have found about its functions, by digest, oldest first. Records of 0.4.0 have none. */
   readonly functions?: Readonly<Record<string, Verdict>> | undefined
+  /** The digest of the function that last began to build or repair it. That stops the builds of all others. */
+  readonly builder?: string | undefined
   /** A process of 0.4.0 that lacks such an index makes it fail, where it would otherwise be refused. */
   readonly isProvisional?: true | undefined
   /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */

@@ -9,11 +9,14 @@
  * 3. A build refuses writers only through its progress keys, which expire. It makes indexes ready only as it ends.
  * 4. A function agrees with an index only after it has been applied to every value. A missing entry shows that two
  *    functions differ. The one that has found it is refused, unless a repair refuses the others instead.
+ * 5. Only one function builds or repairs an index at a time, because each would delete the other's entries as leftovers.
  */
+
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { KeyValue, WaitOptions } from '../kv.js'
 import type { Transaction } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
@@ -44,6 +47,7 @@ const keysPerStep = 64
 /** A build that has reported no progress for this long counts as abandoned. */
 const progressTtlMs = 10_000
 const progressIntervalMs = 1000
+const successorPollMs = 100
 /** The caller's signal or timeout may be the failure, so recording it has its own limit. */
 const failureOptions = { timeoutMs: 2000 }
 /** A build starts again if another process has marked an index as failed, which says nothing about this process. */
@@ -57,6 +61,7 @@ export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: B
     try {
       return await build.run()
     } catch (cause) {
+      if (await build.awaitSuccessor()) continue
       if (cause instanceof FunctionChange) await build.recordChange(cause.index)
       if (cause instanceof FunctionChange ? repair : build.hasFailedElsewhere && runs < maxRuns) continue
       const error = cause instanceof FunctionChange ? cause.refusal : cause
@@ -73,6 +78,8 @@ class IndexBuild {
   readonly #wait: WaitOptions
   /** The indexes to build, repair or verify, as they were at the start. */
   #indexes: readonly MaintainedIndex[] = []
+  /** The index whose build or repair another function has taken over. */
+  #lostIndex: MaintainedIndex | undefined
   #runtime!: Runtime
   #visitedKeys = 0
   #cancelReport: Cancel | null = null
@@ -132,6 +139,14 @@ class IndexBuild {
     })
   }
 
+  /** Waits for the end of a build that has taken over from this one. Resolves to whether there was one. */
+  async awaitSuccessor(): Promise<boolean> {
+    if (this.#lostIndex?.state !== 'building') return false
+    const key = progressKeyOf(this.#set.root, this.#lostIndex)
+    while (await this.#set.kv.get(key, this.#wait)) await pause(this.#runtime, successorPollMs, this.#wait.signal)
+    return true
+  }
+
   /** Refuses this view's function for an index, or all others if this one has agreed with it. */
   recordChange(index: MaintainedIndex): Promise<void> {
     const change = (catalog: Catalog) =>
@@ -159,7 +174,11 @@ class IndexBuild {
     const failure = error instanceof QuorateError ? `its build failed with ${error.code}` : 'its build was aborted'
     const isOwn = (record: IndexRecord) =>
       unfinished.some(
-        (index) => isSameRecord(index, record) && index.resetId === record.resetId && index.state === record.state,
+        (index) =>
+          isSameRecord(index, record) &&
+          index.resetId === record.resetId &&
+          index.state === record.state &&
+          index.builder === record.builder,
       )
     await this.#changeCatalog((catalog, tx) => {
       const failed = catalog.indexes.filter(isOwn)
@@ -190,6 +209,8 @@ class IndexBuild {
     // A recovery may have lost the guard.
     if (this.#isRepair) next = withFields(next, existing, { isGuarded: undefined })
     const isVerified = (index: MaintainedIndex) => index.state === 'ready' && verdictOf(index) === 'agrees'
+    for (const index of set.indexesIn(next))
+      if (this.#isRepair || index.state === 'building') next = withFields(next, [index], { builder: digestOf(index) })
     this.#indexes = set.indexesIn(next).filter((index) => this.#isRepair || !isVerified(index))
     return next
   }
@@ -205,6 +226,10 @@ class IndexBuild {
     return this.#indexes.map((index) => {
       const record = currentRecords(catalog).find((each) => isSameRecord(each, index))
       if (record === undefined) throw this.#set.notReadyError(index, 'was dropped while it was being built')
+      if (record.builder !== index.builder && (this.#isRepair || index.state === 'building')) {
+        this.#lostIndex = index
+        throw this.#set.notReadyError(index, 'is being repaired with another function: call `buildIndexes()` again')
+      }
       if (record.resetId === index.resetId) return record
       this.hasFailedElsewhere = record.failures !== index.failures
       const event = this.hasFailedElsewhere ? 'was marked as failed by another process' : 'was reset by an import'
@@ -289,7 +314,7 @@ class FunctionChange extends Error {
 
 const verdictOf = (index: MaintainedIndex): Verdict | undefined => index.functions?.[digestOf(index)]
 
-const outdated = (verdict: Verdict): Verdict => (verdict === 'agrees' ? 'agreed' : verdict)
+const outdated = (verdict: Verdict): Verdict => (verdict === 'differs' ? verdict : 'agreed')
 
 /** Whether another function may have written a built index. One of 0.4.0 names none, so the first is taken as its own. */
 function hasOtherFunction(index: MaintainedIndex): boolean {

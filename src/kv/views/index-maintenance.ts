@@ -16,7 +16,7 @@ import { copyBytes } from '../calls/copies.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
 import { type BufferedWrite, knowsExpiry } from '../transactions/backend.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { type Catalog, emptyCatalog, isLive, withFailure } from './catalog.js'
+import { type Catalog, emptyCatalog, isLive, withFailure, withFields } from './catalog.js'
 import { bypassFailure, findRequired } from './guards.js'
 import { addEntry, entriesFor, fits, type IndexEntry, keyOfEntry, readListedName } from './index-entries.js'
 import { entryTtlMs } from './index-layout.js'
@@ -82,8 +82,12 @@ async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: rea
     const preparation = prepareIndexes(set, catalog, !stored.some(Boolean))
     if (preparation !== undefined && (await preparation)) attempt.restart(set.root)
   }
-  await admitWriter(attempt, set, catalog)
-  if (puts.length > 0) checkIndexes(set, catalog, writes, stored)
+  let next = await admitWriter(attempt, set, catalog)
+  if (puts.length > 0) {
+    checkIndexes(set, catalog, writes, stored)
+    next = withChecksDue(set, next)
+  }
+  if (next !== catalog) attempt.put(set.catalogKey, JSON.stringify(next))
 
   const changes: EntryChanges = { removed: [], added: [] }
   for (const index of set.indexesIn(catalog)) collectChanges(attempt, set, index, writes, stored, changes)
@@ -164,13 +168,30 @@ export function prefetchEntries(
   return Promise.all(reads)
 }
 
-/** Throws RefusedError `INDEX_MISMATCH` if the view lacks an index that is built, or whose build is running. */
-async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog: Catalog): Promise<void> {
+/**
+ * Resolves to the catalog in which the indexes that the view lacks have failed. Throws RefusedError `INDEX_MISMATCH` if
+ * one of them is built, or its build is running.
+ */
+async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog: Catalog): Promise<Catalog> {
   const lacking = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
-  if (lacking.length === 0) return
+  if (lacking.length === 0) return catalog
   const required = await findRequired(set.root, lacking, (key) => attempt.get(key))
   if (required !== undefined) throw set.mismatchError(required)
-  attempt.put(set.catalogKey, JSON.stringify(withFailure(catalog, lacking, bypassFailure)))
+  return withFailure(catalog, lacking, bypassFailure)
+}
+
+/** A put by a superseded function may write entries that its successors miss, so their next builds check again. */
+function withChecksDue(set: IndexSet, catalog: Catalog): Catalog {
+  let next = catalog
+  for (const index of set.indexesIn(catalog)) {
+    if (!index.isSuperseded) continue
+    const verdicts = Object.entries(index.functions!).map(([digest, verdict]) => [
+      digest,
+      verdict === 'agrees' ? 'due' : verdict,
+    ])
+    next = withFields(next, [index], { functions: Object.fromEntries(verdicts) })
+  }
+  return next
 }
 
 /** The expiry that an increment keeps is not known, so its entries are permanent. */

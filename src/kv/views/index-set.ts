@@ -23,6 +23,7 @@ import {
   type IndexRecord,
   isLive,
   isSameKind,
+  type Verdict,
 } from './catalog.js'
 import { cacheCatalog, cachedCatalogOf } from './catalog-cache.js'
 import type { ViewFormat } from './format.js'
@@ -46,6 +47,8 @@ export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   readonly base: string
   /** Whether this view's function has been found to disagree with the entries. */
   readonly isRefused: boolean
+  /** Whether a later function agrees with the entries, and this one has not been checked since that appeared. */
+  readonly isSuperseded: boolean
 }
 
 const noPositions: Positions = new Map()
@@ -110,10 +113,10 @@ export class IndexSet {
         const declared = this.declarationOf(record)
         if (declared === undefined) return []
         // Views may be created for each request, so their functions are hashed only if it matters.
-        const { functions = {} } = record
-        const mayBeRefused = isLive(record) && Object.values(functions).includes('differs')
-        const isRefused = mayBeRefused && functions[digestOf(declared)] === 'differs'
-        return { ...declared, ...record, base: baseOf(this.root, record), isRefused }
+        const verdicts = isLive(record) ? Object.values(record.functions ?? {}) : []
+        const is = (verdict: Verdict) => verdicts.includes(verdict) && record.functions![digestOf(declared)] === verdict
+        const isSuperseded = verdicts.includes('agrees') && is('agreed')
+        return { ...declared, ...record, base: baseOf(this.root, record), isRefused: is('differs'), isSuperseded }
       }),
     )
   }

@@ -196,8 +196,6 @@ describe('a changed function', () => {
       await before.put('gone', 'back')
       expect([await scans(before), await scans(after), await scans(after)]).to.deep.equal([false, true, false])
       expect([await outcomesOf(before), await outcomesOf(after)]).to.deep.equal([working, working])
-      const later = [await scans(before), await scans(after), await scans(before)]
-      expect(later).to.deep.equal([true, false, false])
     }))
 
   it('is refused in every process, until a repair refuses the earlier one instead', () =>
@@ -240,6 +238,37 @@ describe('a changed function', () => {
         await after.destroy()
       }
     }))
+
+  it('is noticed at the next start if the earlier one has written since, until both have been checked', () =>
+    simulate(async ({ kv }) => {
+      const [before, sibling, after] = [usersOf(kv, exact), usersOf(kv, reformatted), usersOf(kv, lowerCase)]
+      await before.put('ada', 'ada')
+      const starts: boolean[] = []
+      for (const view of [sibling, sibling, before, sibling, before, sibling]) {
+        starts.push(await scans(view))
+        for (const writer of [before, sibling]) await writer.put('ada', 'ada')
+      }
+      expect(starts).to.deep.equal([true, true, true, true, false, false])
+      await after.buildIndexes()
+      await before.put('bob', 'Bob')
+      expect(await outcomeOf(after.buildIndexes())).to.equal('INDEX_MISMATCH')
+      expect(await outcomeOf(after.put('copy', 'Bob'))).to.equal('INDEX_MISMATCH')
+    }))
+
+  for (const [name, second] of Object.entries({ reformatted, lowerCase }))
+    for (const start of ['an unbuilt', 'a failed'])
+      it(`leaves ${start} index right if it is built at the same time with the function ${name}`, () =>
+        simulate(async ({ kv, connect, runtime }) => {
+          await Promise.all(Array.from({ length: 200 }, (_, at) => kv.view('users/').put(`${at}`, `User ${at}`)))
+          if (start === 'a failed') await failureOf(usersOf(kv, () => 'same').buildIndexes())
+          const views = [usersOf(kv, exact), usersOf(connect(runtime), second)]
+          const outcomes = await Promise.all(views.map((view) => outcomeOf(view.buildIndexes())))
+          expect(outcomes).to.have.members(['ok', second === lowerCase ? 'INDEX_MISMATCH' : 'ok'])
+          for (const [at, view] of views.entries())
+            expect(await view.indexes.email.count().catch(({ code }) => code)).to.equal(
+              outcomes[at] === 'ok' ? 200 : outcomes[at],
+            )
+        }))
 
   it('lets the earlier one build the index again after a repair has failed', () =>
     simulate(async ({ kv }) => {
