@@ -35,6 +35,8 @@ export async function measureTenants(rounds: number): Promise<string[][]> {
           .put('ada', 'a'),
       ),
     ]
+    // Both stores get the same number of keys, because that affects a put too.
+    await cpuOf(2 * tenants, (id) => plain.kv.put(`other/tenants/${id}/users/`, value))
     const keys = {
       'plain put elsewhere': (id: number) => `visits/${id}`,
       'plain put among the views': (id: number) => `tenants/${id}/visits`,

@@ -72,7 +72,7 @@ export async function openLocalStore(options: LocalOptions, { countsDowntime = t
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
     await clearEarlierLocks(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
-    if (engine.identity.lacksGuards) await guardEarlierIndexes(store, engine)
+    if (engine.identity.lacksGuards) await guardEarlierIndexes(store, engine).catch(() => {})
     return store
   } catch (error) {
     downtime?.close()
@@ -82,14 +82,12 @@ export async function openLocalStore(options: LocalOptions, { countsDowntime = t
 }
 
 /** A store that cannot do this still opens, so that its data can be read. It tries again when it is next opened. */
-function guardEarlierIndexes(store: LocalStore, engine: LocalEngine): Promise<void> {
+async function guardEarlierIndexes(store: LocalStore, engine: LocalEngine): Promise<void> {
   // A restore guards what it loads, and the store serves nothing before it has ended.
-  const { isOpen } = engine.replica(localGroup)!.machine.restoration
-  return isOpen
-    ? Promise.resolve()
-    : guardStoredViews(store.kv, {})
-        .then(() => engine.markGuarded())
-        .catch(() => {})
+  if (engine.replica(localGroup)!.machine.restoration.isOpen) return
+  await guardStoredViews(store.kv, {})
+  // On a full disk this write would keep the store from opening.
+  engine.markGuarded().catch(() => {})
 }
 
 /** An open store without replication. Create one with `openLocal`. */

@@ -207,7 +207,10 @@ export class LocalEngine implements ReplicaSource {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
     }
-    if (found?.version !== localVersion) await this.#storeIdentity()
+    if (found?.version !== localVersion)
+      await this.#storeIdentity().catch((error: unknown) => {
+        throw storageFailure(location, error)
+      })
     this.#loadMetadata()
   }
 
@@ -221,17 +224,13 @@ export class LocalEngine implements ReplicaSource {
   /** Records that all indexes have their guards. */
   markGuarded(): Promise<void> {
     this.#identity = { ...this.#identity, lacksGuards: false }
-    return this.#storeIdentity()
+    return this.#stopUnless(this.#storeIdentity())
   }
 
   async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
     batch.put(identityKey, encodeIdentity(this.#identity))
-    try {
-      await batch.write({ sync: true })
-    } catch (error) {
-      throw storageFailure(this.location, error)
-    }
+    await batch.write({ sync: true })
   }
 
   /** A corrupt record counts as absent, which only makes the archive start a new timeline. */
@@ -247,8 +246,12 @@ export class LocalEngine implements ReplicaSource {
   async writeArchiveRecord(record: Uint8Array): Promise<void> {
     const batch = new RecordBatch(this.#database.batch())
     batch.put(archiveRecordKey, record)
-    await batch.write().catch((cause: unknown) => {
-      // LevelDB's log may now end in a torn record, behind which later writes would be lost.
+    await this.#stopUnless(batch.write())
+  }
+
+  /** After a failed write, LevelDB's log may end in a torn record, behind which later writes would be lost. */
+  #stopUnless(written: Promise<void>): Promise<void> {
+    return written.catch((cause: unknown) => {
       if (!this.#replica.stopped) this.#options.onFailure(storageFailure(this.location, cause))
       this.#replica.stop()
       throw cause
