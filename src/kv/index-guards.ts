@@ -6,7 +6,7 @@
  * 1. A guard is only a hint, and the view's catalog decides (views/guards.ts). One guard too many is therefore safe.
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
-import { lowerBound } from '../base/sorted-keys.js'
+import { getOrCreate } from '../base/get-or-create.js'
 import type { WaitOptions } from './kv.js'
 
 /** The protocol version from which replicas keep guards, and clients have their puts checked. */
@@ -29,67 +29,56 @@ export type GuardBackend = (guard: IndexGuard, isSet: boolean, wait: WaitOptions
 export const guardsOf = (store: object): GuardBackend | undefined =>
   (store as { readonly [guardBackend]?: GuardBackend })[guardBackend]
 
-interface Node<Guard> {
-  guard: Guard
-  /** The longest guard whose prefix starts this one's. */
-  parent: Node<Guard> | undefined
-}
-
-const prefixOf = ({ guard }: Node<IndexGuard>): string => guard.prefix
-
-/** A set of guards in which a key is looked up with one binary search, however many there are. */
+/** A set of guards in which the time to look up a key does not depend on their number. */
 export class GuardSet<Guard extends IndexGuard = IndexGuard> {
-  readonly #nodes: Node<Guard>[] = []
+  readonly #guards = new Map<string, Guard>()
+  /** For each length, how many prefixes end in each character. Most end in a separator, of which a key has few. */
+  readonly #endings = new Map<number, Map<number, number>>()
 
   get size(): number {
-    return this.#nodes.length
+    return this.#guards.size
   }
 
   get all(): Guard[] {
-    return this.#nodes.map(({ guard }) => guard)
+    return [...this.#guards.values()]
   }
 
-  /** Returns a guard that a put bypasses. It maintains the indexes of the view whose prefix has `viewLength`, if any. */
+  /**
+   * Returns the longest guard that a put bypasses. The put maintains the indexes of the view whose prefix has
+   * `viewLength`, if any.
+   */
   findBypassed(name: string, viewLength = 0): Guard | undefined {
-    const node = this.#enclosing(name)
-    return (node?.guard.prefix.length === viewLength ? node.parent : node)?.guard
-  }
-
-  /** Every prefix of a name is also a prefix of the last guard before that name. */
-  #enclosing(name: string): Node<Guard> | undefined {
-    const at = lowerBound(this.#nodes, name, prefixOf)
-    let node = this.#nodes[at]?.guard.prefix === name ? this.#nodes[at] : at > 0 ? this.#nodes[at - 1] : undefined
-    while (node !== undefined && !name.startsWith(node.guard.prefix)) node = node.parent
-    return node
+    let found: Guard | undefined
+    for (const [length, endings] of this.#endings) {
+      if (length > name.length || length === viewLength || !endings.has(name.charCodeAt(length - 1))) continue
+      if (length > (found?.prefix.length ?? 0)) found = this.#guards.get(name.slice(0, length)) ?? found
+    }
+    return found
   }
 
   /** Returns whether the set has changed. */
   set(guard: Guard): boolean {
-    const parent = this.#enclosing(guard.prefix)
-    if (parent?.guard.prefix === guard.prefix) {
-      if (parent.guard.revision >= guard.revision) return false
-      parent.guard = guard
-      return true
-    }
-    const node = { guard, parent }
-    const at = lowerBound(this.#nodes, guard.prefix, prefixOf)
-    this.#reparent(at, guard.prefix, parent, node)
-    this.#nodes.splice(at, 0, node)
+    const before = this.#guards.get(guard.prefix)
+    if (before !== undefined && before.revision >= guard.revision) return false
+    if (before === undefined) this.#count(guard.prefix, 1)
+    this.#guards.set(guard.prefix, guard)
     return true
   }
 
   /** Returns whether the set has changed. */
   lift({ prefix, revision }: IndexGuard): boolean {
-    const at = lowerBound(this.#nodes, prefix, prefixOf)
-    const node = this.#nodes[at]
-    if (node?.guard.prefix !== prefix || node.guard.revision > revision) return false
-    this.#nodes.splice(at, 1)
-    this.#reparent(at, prefix, node, node.parent)
-    return true
+    const before = this.#guards.get(prefix)
+    if (before === undefined || before.revision > revision) return false
+    this.#count(prefix, -1)
+    return this.#guards.delete(prefix)
   }
 
-  #reparent(from: number, prefix: string, before: Node<Guard> | undefined, after: Node<Guard> | undefined): void {
-    for (let at = from; this.#nodes[at]?.guard.prefix.startsWith(prefix); at++)
-      if (this.#nodes[at]!.parent === before) this.#nodes[at]!.parent = after
+  #count(prefix: string, change: number): void {
+    const endings = getOrCreate(this.#endings, prefix.length, () => new Map<number, number>())
+    const last = prefix.charCodeAt(prefix.length - 1)
+    const count = (endings.get(last) ?? 0) + change
+    if (count > 0) endings.set(last, count)
+    else endings.delete(last)
+    if (endings.size === 0) this.#endings.delete(prefix.length)
   }
 }

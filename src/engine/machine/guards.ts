@@ -30,8 +30,7 @@ export class Guards {
   get #set(): GuardSet<StoredGuard> {
     if (this.#loaded !== null) return this.#loaded
     const set = new GuardSet<StoredGuard>()
-    const stored = Array.from({ length: buckets }, (_, bucket) => this.#read(bucketKey(bucket))).flat()
-    for (const guard of stored.sort((one, other) => (one.prefix < other.prefix ? -1 : 1))) set.set(guard)
+    for (let bucket = 0; bucket < buckets; bucket++) for (const guard of this.#read(bucketKey(bucket))) set.set(guard)
     this.#loaded = set
     return set
   }

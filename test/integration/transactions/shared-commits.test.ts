@@ -121,7 +121,7 @@ describe('contending calls of one process', () => {
     }))
 
   it('share with long values, deletes, a fence, a lease and an index', () =>
-    withClient(async ({ kv, takeEntries }) => {
+    withClient(async ({ cluster, kv, takeEntries }) => {
       const fence = { key: 'guard', revision: (await kv.put('guard', '')).revision }
       const lease = kv.lease({ ttlMs: 60_000 })
       const toggle = async (tx: Transaction) =>
@@ -133,6 +133,8 @@ describe('contending calls of one process', () => {
       expect(await kv.ttlMs('hot')).to.be.within(1, 60_000)
       await lease.revoke()
 
+      // A round is limited in time, and each of these calls reads an entry, so random delays would decide the count.
+      cluster.network.setFaults({ minDelayMs: 1, maxDelayMs: 1 })
       const users = kv.view<{ name: string }>('users/').withUniqueIndex('name', ({ name }) => name)
       await users.put('other', { name: 'name 7' })
       takeEntries()

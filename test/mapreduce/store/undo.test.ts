@@ -8,7 +8,7 @@ import { expect } from 'chai'
 import { fromItems, fromKv, outputHistory, type ToViewOptions, toKv, undoOutput } from '../../../src/index.js'
 import { separateReads } from '../../../src/kv/partitions.js'
 import type { AnyView, ViewFactory } from '../../../src/mapreduce/api/views.js'
-import { collect, failureOf, gate, storedEntries } from '../../integration/views/support.js'
+import { bypassing, collect, failureOf, gate, storedEntries } from '../../integration/views/support.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
 import { sized } from '../../support/thorough.js'
@@ -220,7 +220,7 @@ describe('undoOutput', function () {
   it('skips an earlier value that an index cannot read, and removes the files of a killed undo', async () => {
     const view = newUniqueView()
     await view.put('a', 1)
-    await own.store.kv.put(`${view.prefix}legacy`, 'not JSON')
+    await bypassing(own.store.kv, view.prefix, () => own.store.kv.put(`${view.prefix}legacy`, 'not JSON'))
     const jobId = await write(view, {})
     const leftover = await mkdtemp(join(tmpdir(), `quorate-undo-${jobId}-`))
     expect(await undoOutput(view, jobId)).to.deep.equal({ restored: 1, skipped: 1 })
