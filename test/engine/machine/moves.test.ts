@@ -1,7 +1,7 @@
 /** Tests the steps of a shard move on two state machines. Each step may be repeated or arrive late. */
 import { expect } from 'chai'
 import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
-import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
+import { CommandStatus, CommandType, encodeGuardChange } from '../../../src/kv/codec/command.js'
 import { encodeMoveEntry, MoveAction, type MovedRecord, type MoveStep } from '../../../src/kv/codec/move-entry.js'
 import { encodeCommands, type MachineFixture, shardOfKey, withMachine } from '../support/machine-fixture.js'
 
@@ -37,6 +37,27 @@ async function recordsOf({ machine }: MachineFixture): Promise<MovedRecord[]> {
 }
 
 describe('the steps of a move', () => {
+  it('take along the index guards that cover the shard, and leave none behind that only it needed', () =>
+    withMachine(async (fixture) => {
+      const guards = { 'all/': shard, [`{${key}}/`]: shard, '{other}/': shard + 1 }
+      const value = encodeGuardChange(true, 1)
+      const commands = Object.entries(guards).map(([prefix, own], at) => ({
+        type: CommandType.guard,
+        sequence: at + 1,
+        shard: own,
+        key: Buffer.from(prefix),
+        value,
+      }))
+      fixture.apply(encodeCommands(1, 1, commands))
+      const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
+      apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
+      const { machine } = fixture
+      expect(machine.exports.guards(shard).map(([name]) => name.slice(1))).to.have.members(['all/', `{${key}}/`])
+      apply(fixture, epoch, { action: MoveAction.release })
+      machine.guards.invalidate()
+      expect(Object.keys(guards).filter((prefix) => machine.guards.refusal(prefix))).to.deep.equal(['all/', '{other}/'])
+    }))
+
   it('hazard s8: each step is idempotent, and a late duplicate has no effect', () =>
     withTwo(async (machines) => {
       write(machines.source, 1, 'first')

@@ -8,6 +8,7 @@ import { encodeStep, type Step, StepAction } from '../../../src/kv/codec/commit-
 import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
 import { encodeReservation, encodeValidation } from '../../../src/kv/codec/transaction-protocol.js'
 import type { Footprint } from '../../../src/kv/footprint.js'
+import { guardsOf } from '../../../src/kv/index-guards.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { failureOf } from './support.js'
@@ -57,6 +58,24 @@ describe('the transactions of a restricted client', () => {
       expect([(await indexes.value.get(1))?.key, await indexes.value.count()]).to.deep.equal(['a', 1])
     expect(await viewOf(tenant).dropIndex('value')).to.equal(true)
     expect(await viewOf(tenant).clear()).to.equal(1)
+  })
+
+  it('check a function without the right to record that', async () => {
+    const viewOf = (store: Store, keyOf: (value: number) => number) =>
+      store.view<number>('tenant/checked/').withIndex('value', keyOf)
+    await viewOf(tenant, (value) => value).put('a', 1)
+    await viewOf(reader, (number) => number).buildIndexes()
+    expect(await failureOf(viewOf(reader, (value) => -value).buildIndexes())).to.include({ code: 'INDEX_MISMATCH' })
+    await tenant.view('tenant/checked/').destroy()
+  })
+
+  it('can neither bypass the index of a wider view, nor lift its guard', async () => {
+    const wider = kv.view('ten').withIndex('none', () => undefined)
+    await wider.buildIndexes()
+    const lift = guardsOf(tenant)!({ prefix: 'ten', revision: Number.MAX_SAFE_INTEGER }, false, {})
+    expect(await failureOf(lift)).to.include({ code: 'NOT_ALLOWED' })
+    expect(await failureOf(tenant.put('tenant/plain', '1'))).to.include({ code: 'INDEX_MISMATCH' })
+    await wider.dropIndex('none')
   })
 
   it('are refused as a whole if they touch any other key', async () => {
