@@ -22,12 +22,12 @@ export interface IndexKind {
 }
 
 /**
- * - `agrees`: the index had all its entries.
- * - `agreed`: that was so before another function first appeared, which may have written other entries since.
- * - `due`: it agreed, but a function that only `agreed` has written since, as the old release of a deployment does.
+ * - `checking`: a build is applying it to every value, and no other function has written since that began.
+ * - `agrees`: the index has all its entries, and no other function has written since.
+ * - `due`: it has missed no entry so far, but must be checked again.
  * - `differs`: it has missed an entry, or another function has repaired one. A process that has it cannot use the index.
  */
-export type Verdict = 'agrees' | 'agreed' | 'due' | 'differs'
+export type Verdict = 'checking' | 'agrees' | 'due' | 'differs'
 
 export interface IndexRecord extends IndexKind {
   /** The first part of the keys of its entries. */

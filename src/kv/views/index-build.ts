@@ -80,6 +80,8 @@ class IndexBuild {
   #indexes: readonly MaintainedIndex[] = []
   /** The index whose build or repair another function has taken over. */
   #lostIndex: MaintainedIndex | undefined
+  /** Whether a value could not be compared with the entries that another function has written for it. */
+  #hasSkipped = false
   #runtime!: Runtime
   #visitedKeys = 0
   #cancelReport: Cancel | null = null
@@ -117,6 +119,8 @@ class IndexBuild {
 
   async #build(): Promise<void> {
     const { kv, format } = this.#set
+    const begin = (own?: Verdict) => (own === 'differs' ? own : 'checking')
+    await this.#unlessReadOnly(this.#changeCatalog((catalog) => withVerdicts(catalog, this.#indexes, begin)))
     const allKeys = kv.keys({ ...this.#wait, prefix: format.prefix })
     await this.#visit(allKeys, keysPerStep, (tx, keys) => this.#addMissing(tx, keys))
     for (const index of this.#indexes) if (this.#mayHaveLeftovers(index)) await this.#deleteLeftovers(index)
@@ -135,7 +139,8 @@ class IndexBuild {
     return this.#changeCatalog((catalog, tx) => {
       for (const record of this.#checkedRecords(catalog)) tx.delete(progressKeyOf(this.#set.root, record))
       const ready = withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
-      return withVerdicts(ready, this.#indexes, 'agrees', (other, own) => (own === undefined ? outdated(other) : other))
+      const isCertain = (own?: Verdict) => !this.#hasSkipped && (own === 'checking' || own === 'agrees')
+      return withVerdicts(ready, this.#indexes, (own) => (isCertain(own) ? 'agrees' : 'due'))
     })
   }
 
@@ -151,8 +156,13 @@ class IndexBuild {
   recordChange(index: MaintainedIndex): Promise<void> {
     const change = (catalog: Catalog) =>
       verdictOf(index) === 'agrees'
-        ? withVerdicts(catalog, [index], 'agrees', () => 'differs')
-        : withVerdicts(catalog, [index], 'differs')
+        ? withVerdicts(
+            catalog,
+            [index],
+            () => 'due',
+            () => 'differs',
+          )
+        : withVerdicts(catalog, [index], () => 'differs')
     return this.#unlessReadOnly(this.#changeCatalog(change))
   }
 
@@ -273,7 +283,10 @@ class IndexBuild {
         const name = toLatin1(key)
         // Another release may have indexed a value that this one cannot read.
         const mayBeForeign = index.state === 'ready' && !this.#isRepair
-        if (mayBeForeign && set.knownPositionsOf(index, name, value) === undefined) return []
+        if (mayBeForeign && set.knownPositionsOf(index, name, value) === undefined) {
+          this.#hasSkipped ||= hasOtherFunction(index)
+          return []
+        }
         return entriesFor(tx, set, index, name, set.positionsToStore(index, name, value))
       }),
     )
@@ -314,8 +327,6 @@ class FunctionChange extends Error {
 
 const verdictOf = (index: MaintainedIndex): Verdict | undefined => index.functions?.[digestOf(index)]
 
-const outdated = (verdict: Verdict): Verdict => (verdict === 'differs' ? verdict : 'agreed')
-
 /** Whether another function may have written a built index. One of 0.4.0 names none, so the first is taken as its own. */
 function hasOtherFunction(index: MaintainedIndex): boolean {
   const own = digestOf(index)
@@ -327,7 +338,7 @@ function hasOtherFunction(index: MaintainedIndex): boolean {
 function withVerdicts(
   catalog: Catalog,
   indexes: readonly MaintainedIndex[],
-  verdict: Verdict,
+  verdictFor: (own: Verdict | undefined) => Verdict,
   change: (other: Verdict, own: Verdict | undefined) => Verdict = (other) => other,
 ): Catalog {
   const judge = (record: IndexRecord): IndexRecord => {
@@ -336,7 +347,7 @@ function withVerdicts(
     const { [digestOf(index)]: own, ...others } = record.functions ?? {}
     const kept = Object.entries(others).slice(1 - maxFunctions)
     const functions = Object.fromEntries(kept.map(([digest, other]) => [digest, change(other, own)]))
-    return { ...record, functions: { ...functions, [digestOf(index)]: verdict } }
+    return { ...record, functions: { ...functions, [digestOf(index)]: verdictFor(own) } }
   }
   return { ...catalog, indexes: catalog.indexes.map(judge) }
 }
@@ -345,5 +356,10 @@ function withVerdicts(
 function withRebuilt(catalog: Catalog, indexes: readonly MaintainedIndex[]): Catalog {
   const failed = withFailure(catalog, indexes.filter(isLive), 'its function has changed')
   const building = withFields(failed, indexes, { state: 'building', failure: undefined, isGuarded: undefined })
-  return withVerdicts(building, indexes, 'agrees', (other, own) => (own === 'differs' ? 'differs' : outdated(other)))
+  return withVerdicts(
+    building,
+    indexes,
+    () => 'due',
+    (other, own) => (own === 'differs' || other === 'differs' ? 'differs' : 'due'),
+  )
 }

@@ -180,16 +180,13 @@ async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog:
   return withFailure(catalog, lacking, bypassFailure)
 }
 
-/** A put by a superseded function may write entries that its successors miss, so their next builds check again. */
+/** Another function may need other entries for the values of this put, so its next build checks it again. */
 function withChecksDue(set: IndexSet, catalog: Catalog): Catalog {
   let next = catalog
   for (const index of set.indexesIn(catalog)) {
-    if (!index.isSuperseded) continue
-    const verdicts = Object.entries(index.functions!).map(([digest, verdict]) => [
-      digest,
-      verdict === 'agrees' ? 'due' : verdict,
-    ])
-    next = withFields(next, [index], { functions: Object.fromEntries(verdicts) })
+    if (index.rivals.length === 0) continue
+    const due = Object.fromEntries(index.rivals.map((digest) => [digest, 'due' as const]))
+    next = withFields(next, [index], { functions: { ...index.functions, ...due } })
   }
   return next
 }

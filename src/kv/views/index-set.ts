@@ -23,7 +23,6 @@ import {
   type IndexRecord,
   isLive,
   isSameKind,
-  type Verdict,
 } from './catalog.js'
 import { cacheCatalog, cachedCatalogOf } from './catalog-cache.js'
 import type { ViewFormat } from './format.js'
@@ -47,8 +46,8 @@ export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   readonly base: string
   /** Whether this view's function has been found to disagree with the entries. */
   readonly isRefused: boolean
-  /** Whether a later function agrees with the entries, and this one has not been checked since that appeared. */
-  readonly isSuperseded: boolean
+  /** The digests of the other functions whose checks a put through this view makes void. */
+  readonly rivals: readonly string[]
 }
 
 const noPositions: Positions = new Map()
@@ -112,11 +111,11 @@ export class IndexSet {
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
         if (declared === undefined) return []
-        // Views may be created for each request, so their functions are hashed only if it matters.
-        const verdicts = isLive(record) ? Object.values(record.functions ?? {}) : []
-        const is = (verdict: Verdict) => verdicts.includes(verdict) && record.functions![digestOf(declared)] === verdict
-        const isSuperseded = verdicts.includes('agrees') && is('agreed')
-        return { ...declared, ...record, base: baseOf(this.root, record), isRefused: is('differs'), isSuperseded }
+        const { [digestOf(declared)]: own, ...others } = (isLive(record) && record.functions) || {}
+        const rivals = Object.keys(others).filter(
+          (digest) => others[digest] === 'agrees' || others[digest] === 'checking',
+        )
+        return { ...declared, ...record, base: baseOf(this.root, record), isRefused: own === 'differs', rivals }
       }),
     )
   }

@@ -239,20 +239,29 @@ describe('a changed function', () => {
       }
     }))
 
-  it('is noticed at the next start if the earlier one has written since, until both have been checked', () =>
+  it('is checked again whenever another one has written, and only then', () =>
     simulate(async ({ kv }) => {
-      const [before, sibling, after] = [usersOf(kv, exact), usersOf(kv, reformatted), usersOf(kv, lowerCase)]
+      const [before, after] = [usersOf(kv, exact), usersOf(kv, lowerCase)]
       await before.put('ada', 'ada')
-      const starts: boolean[] = []
-      for (const view of [sibling, sibling, before, sibling, before, sibling]) {
-        starts.push(await scans(view))
-        for (const writer of [before, sibling]) await writer.put('ada', 'ada')
-      }
-      expect(starts).to.deep.equal([true, true, true, true, false, false])
-      await after.buildIndexes()
+      expect([await scans(after), await scans(before), await scans(after)]).to.deep.equal([true, false, false])
+      await after.put('eve', 'eve')
+      expect([await scans(after), await scans(before), await scans(before)]).to.deep.equal([false, true, false])
       await before.put('bob', 'Bob')
       expect(await outcomeOf(after.buildIndexes())).to.equal('INDEX_MISMATCH')
       expect(await outcomeOf(after.put('copy', 'Bob'))).to.equal('INDEX_MISMATCH')
+    }))
+
+  it('is checked again if the earlier one has written behind its check', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      const before = usersOf(kv, exact)
+      await Promise.all(Array.from({ length: 300 }, (_, at) => before.put(`user ${at}`, `${at}`)))
+      const after = usersOf(connect(runtime, { faults: { minimumDelayMs: 100, maximumDelayMs: 100 } }), lowerCase)
+      calls = 0
+      const check = after.buildIndexes()
+      while (calls === 0) await runtime.sleep(10)
+      await before.put('ada', 'Ada')
+      await check
+      expect(await outcomeOf(after.buildIndexes())).to.equal('INDEX_MISMATCH')
     }))
 
   for (const [name, second] of Object.entries({ reformatted, lowerCase }))
@@ -278,10 +287,10 @@ describe('a changed function', () => {
       expect(await keysOf(usersOf(kv, exact).indexes.email.scan())).to.deep.equal(['Ada', 'ada'])
     }))
 
-  it('passes over the values that only another release can read', () =>
+  it('passes over the values that only another release can read, but does not count as checked', () =>
     simulate(async ({ kv }) => {
       await usersOf(kv, exact).put('number', 7 as never)
-      await usersOf(kv, lowerCase).buildIndexes()
+      for (let start = 0; start < 2; start++) expect(await scans(usersOf(kv, lowerCase))).to.equal(true)
       expect(await outcomeOf(usersOf(kv, exact).put('copy', 7 as never))).to.equal('NOT_UNIQUE')
     }))
 })
