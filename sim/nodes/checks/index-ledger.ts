@@ -95,7 +95,11 @@ export class IndexLedger {
 
   onBuilt({ release, position }: IndexedCall, isRepair: boolean): void {
     const isOwn = (record?: IndexRecord) => releasesOf(record).includes(release)
-    if (!this.#recordsSince(position).some(isOwn))
+    const records = this.#recordsSince(position)
+    // A scan beside the writes of another function ends with that function still due for a check.
+    const begun = records.findIndex((record) => ['checking', 'differs'].includes(verdictOn(record, release) ?? ''))
+    const isDue = (record?: IndexRecord) => record?.state === 'ready' && verdictOn(record, release) === 'due'
+    if (!records.some(isOwn) && !(begun >= 0 && records.slice(begun).some(isDue)))
       this.#violation('I4', `a build with the ${release} function succeeds, but the index is ${this.#description}`)
     if (!isRepair || !isOwn(this.#record)) return
     if ([...this.#items.values()].some((item) => item.by === '0.4.0' && item.position > this.#scannedAt[release]))

@@ -92,13 +92,16 @@ export async function liftGuard(
 
 /** Decides on a write that a guard has refused. Rejects with RefusedError `INDEX_MISMATCH` unless it may be repeated. */
 export function admitPlainWrite(kv: KV, { prefix, revision }: IndexGuard): Promise<void> {
-  return sharedStep(kv, `${revision} ${prefix}`, async () => {
-    const required = await liftGuard(kv, rootOf(prefix), {}, revision).catch((error: unknown) => {
-      // A restricted client may be allowed to use only a part of the view.
-      throw error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? bypassError(prefix) : error
+  const check = () =>
+    sharedStep(kv, `${revision} ${prefix}`, async () => {
+      const required = await liftGuard(kv, rootOf(prefix), {}, revision).catch((error: unknown) => {
+        // A restricted client may be allowed to use only a part of the view.
+        throw error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? bypassError(prefix) : error
+      })
+      if (required !== undefined) throw bypassError(prefix, required)
     })
-    if (required !== undefined) throw bypassError(prefix, required)
-  })
+  // The first check may have read the catalog before this write began, and the index may have been removed since.
+  return check().catch(check)
 }
 
 export function bypassError(prefix: string, record?: IndexRecord): RefusedError {
