@@ -75,7 +75,7 @@ export interface PollOptions extends Pick<RetryOptions, 'runtime' | 'delayMs'> {
   /** The first check that fails after this time is the last. Default: no limit. */
   readonly timeoutMs?: number
   /** Interrupts the delay between two checks, and `pollUntil` rejects with its reason. */
-  readonly signal?: AbortSignal
+  readonly signal?: AbortSignal | undefined
 }
 
 /** Checks a condition at once and after each delay. Resolves to true when it holds, and to false at the timeout. */

@@ -5,7 +5,7 @@
  * 1. A record says `isGuarded` only after the guard has been set for a revision of the catalog that lists it.
  * 2. A guard is lifted only after every index of the view has failed or been dropped, and none says `isGuarded`. No
  *    build that the lifting could affect can therefore complete.
- * 3. It uses no transactions. They could have to wait for the commit that a guard has just refused.
+ * 3. It uses neither transactions nor `update`, which could have to wait for the commit that a guard has just refused.
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
@@ -27,7 +27,10 @@ import { progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 /** The work in progress for each store, which concurrent writes share. */
 const shared = new WeakMap<object, Map<string, Promise<unknown>>>()
 
-/** Runs work that writes have to wait for, unless it is running already. Its doubts are not those of the writes. */
+/**
+ * Runs work that writes have to wait for, unless it is running already. If its outcome is unknown, those writes have
+ * still had no effect, so they get an UnavailableError.
+ */
 export function sharedStep<Result>(store: object, id: string, run: () => Promise<Result>): Promise<Result> {
   const running = getOrCreate(shared, store, () => new Map<string, Promise<unknown>>())
   const start = () =>

@@ -1,6 +1,6 @@
 /**
- * Builds, verifies and repairs indexes while writes go on. A call can be interrupted and repeated, and several processes can make
- * it at once.
+ * Builds, verifies and repairs indexes while writes go on. A call can be interrupted and repeated, and several
+ * processes can make it at once.
  *
  * Invariants:
  * 1. An index is in the catalog, and its view is guarded, before its build lists the keys. Every key is therefore indexed
@@ -15,8 +15,8 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
+import { pollUntil } from '../../base/retry.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { pause } from '../../base/waiting.js'
 import type { KeyValue, WaitOptions } from '../kv.js'
 import type { Transaction } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
@@ -148,7 +148,8 @@ class IndexBuild {
   async awaitSuccessor(): Promise<boolean> {
     if (this.#lostIndex?.state !== 'building') return false
     const key = progressKeyOf(this.#set.root, this.#lostIndex)
-    while (await this.#set.kv.get(key, this.#wait)) await pause(this.#runtime, successorPollMs, this.#wait.signal)
+    const hasEnded = async () => (await this.#set.kv.get(key, this.#wait)) === undefined
+    await pollUntil({ runtime: this.#runtime, delayMs: successorPollMs, signal: this.#wait.signal }, hasEnded)
     return true
   }
 

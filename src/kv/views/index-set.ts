@@ -46,7 +46,7 @@ export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   readonly base: string
   /** Whether this view's function has been found to disagree with the entries. */
   readonly isRefused: boolean
-  /** The digests of the other functions whose checks a put through this view makes void. */
+  /** The digests of the other functions that must be checked again after a put through this view. */
   readonly rivals: readonly string[]
 }
 
@@ -207,9 +207,10 @@ export class IndexSet {
 
   mismatchError(record: IndexRecord): RefusedError {
     const method = `with${record.isUnique ? 'Unique' : ''}${record.isMulti ? 'Multi' : ''}Index`
+    const asThatKind = this.declared.some(({ name }) => name === record.name) ? ' as that kind' : ''
     return new RefusedError(
       'INDEX_MISMATCH',
-      `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it${this.declared.some(({ name }) => name === record.name) ? ' as that kind' : ''}: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
+      `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it${asThatKind}: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
     )
   }
 

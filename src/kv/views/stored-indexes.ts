@@ -1,5 +1,6 @@
 /**
- * Lists, guards and deletes the indexes in a store. None of it needs the application's functions, so commands can use it too.
+ * Lists, guards and deletes the indexes in a store. None of it needs the application's functions, so commands can use
+ * it too.
  *
  * Invariants:
  * 1. An entry is deleted only in a transaction that has seen that it does not count, or that its index is dropped.
@@ -182,7 +183,7 @@ export async function deleteLeftovers(
     if (values[at] === undefined || !counts(entry, values[at])) tx.delete(entry.key)
 }
 
-/** Deletes the entries, the catalog and the guard of a view that has been cleared. What a later write needs of them stays. */
+/** Deletes the entries, the catalog and the guard of a cleared view. What a later write needs of them stays. */
 export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, options: FenceOptions): Promise<void> {
   const { signal, timeoutMs } = options
   const values = { prefix: fromLatin1(viewPrefixOf(root)), limit: 1 }

@@ -252,13 +252,13 @@ describe('a changed function', () => {
     }))
 
   it('is checked again if the earlier one has written behind its check', () =>
-    simulate(async ({ kv, connect, runtime }) => {
+    simulate(async ({ kv, connect, runtime, until }) => {
       const before = usersOf(kv, exact)
       await Promise.all(Array.from({ length: 300 }, (_, at) => before.put(`user ${at}`, `${at}`)))
       const after = usersOf(connect(runtime, { faults: { minimumDelayMs: 100, maximumDelayMs: 100 } }), lowerCase)
       calls = 0
       const check = after.buildIndexes()
-      while (calls === 0) await runtime.sleep(10)
+      await until(() => calls > 0)
       await before.put('ada', 'Ada')
       await check
       expect(await outcomeOf(after.buildIndexes())).to.equal('INDEX_MISMATCH')

@@ -30,8 +30,8 @@ export class IndexModel {
   readonly states: Record<Field, 'absent' | 'failed' | 'ready'> = { email: 'absent', handle: 'absent' }
   /** The function that the entries of `handle` follow. */
   variant: Variant = 'first'
-  /** What builds have found about each function. `agreed` dates from before another function first appeared. */
-  readonly #verdicts = new Map<Variant, 'agrees' | 'agreed' | 'differs'>()
+  /** What builds have found about each function. One that is `due` must be checked again. */
+  readonly #verdicts = new Map<Variant, 'agrees' | 'due' | 'differs'>()
   /** Whether 0.4.0 has created `handle` in passing, and nobody has built it since. */
   isProvisional = false
   hasCatalog = false
@@ -107,12 +107,12 @@ export class IndexModel {
   begin(process: Process): Field[] {
     const building = this.unbuilt(process)
     if (building.includes('handle') && this.states.handle === 'failed')
-      this.#adopt(process.variant, this.isRefused(process.variant) ? 'differs' : 'agreed')
+      this.#adopt(process.variant, this.isRefused(process.variant) ? 'differs' : 'due')
     this.hasCatalog = true
     return building
   }
 
-  #adopt(variant: Variant, ofOthers?: 'agreed' | 'differs'): void {
+  #adopt(variant: Variant, ofOthers?: 'due' | 'differs'): void {
     for (const other of this.#verdicts.keys())
       if (ofOthers && !this.isRefused(other)) this.#verdicts.set(other, ofOthers)
     this.#verdicts.set(variant, 'agrees')
@@ -127,7 +127,7 @@ export class IndexModel {
   complete(process: Process): string {
     for (const field of this.declared(process)) this.states[field] = 'ready'
     if (process.release === 0) return 'ok'
-    this.#adopt(process.variant, this.#verdicts.has(process.variant) ? undefined : 'agreed')
+    this.#adopt(process.variant, this.#verdicts.has(process.variant) ? undefined : 'due')
     this.isProvisional = false
     return 'ok'
   }
