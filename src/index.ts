@@ -3,6 +3,7 @@
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
 export type { BackupInput, BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from './backup/restore.js'
 export type {
+  CheckLocalOptions,
   SalvageFinding,
   SalvageOptions,
   SalvageSummary,
@@ -11,6 +12,7 @@ export type {
   ArchiveAccess,
   ArchiveOptions,
   ArchiveStatus,
+  EncryptionOptions,
   RestorablePeriod,
   RestoreSource,
   TimelineReport,

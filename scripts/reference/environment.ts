@@ -10,7 +10,7 @@ export const environmentVariables = {
     '[reloaded when it changes](../operations/credential-files.md).',
   QUORATE_CLIENTS_FILE: 'For a member: the path of a JSON file that lists the restricted clients.',
   QUORATE_ARCHIVE_KEY:
-    'The [encryption key](../operations/continuous-backup.md#encryption) of an archive, or several separated by commas.',
+    'The [encryption key](../operations/encryption.md) of archives and backups, or several separated by commas.',
   QUORATE_ARCHIVE_KEY_FILE:
     'Instead of `QUORATE_ARCHIVE_KEY`: the path of a file with one key on each line. It is read once.',
   QUORATE_TLS_KEY: 'The path of the private key, in PEM format. TLS needs all three of its variables.',

@@ -4,18 +4,25 @@
  * Invariants:
  * 1. The first byte is written only after the point in time is established, and the end block only after all entries.
  * 2. The next chunk is fetched only when the writable has accepted the previous one (backpressure).
+ * 3. A store that has a key, or whose archive has one, is backed up in clear only if the call says so.
  */
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
+import type { EncryptionOptions } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
-import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
+import { InvalidArgumentError, RefusedError, UnavailableError } from '../base/errors.js'
+import { onDemand } from '../base/on-demand.js'
+import { withoutUndefined } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
 import { recordPrefixLength } from '../engine/storage/state/state-layout.js'
 import { backupIdBytes } from '../kv/codec/restore-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
+import { keysToWrite } from './archive/settings.js'
 import { BackupEncoder, type BackupHead } from './format.js'
+
+const loadEncryption = onDemand(() => import('./encrypted-backup.js'))
 
 /** The progress of a backup or a restore: the number of entries processed so far, and their size. */
 export interface BackupProgress {
@@ -23,10 +30,12 @@ export interface BackupProgress {
   readonly entries: number
   /** The bytes of the backup file that have been written or read. */
   readonly bytes: number
+  /** The id of the backup's key, as `quorate key-id` prints it. Absent unless the backup is an encrypted file. */
+  readonly keyId?: string
 }
 
 /** Options of a backup or a restore. */
-export interface BackupOptions {
+export interface BackupOptions extends EncryptionOptions {
   /** Aborts the call, which rejects with the signal's reason. The writable of a backup is destroyed. */
   readonly signal?: AbortSignal | undefined
   /** Aborts the call after this many milliseconds, with UnavailableError `TIMEOUT`. Default: no timeout. */
@@ -42,8 +51,25 @@ export interface BackupPart {
   close(): void
 }
 
-/** A store that can be backed up at one point in time. */
+/**
+ * What a store knows about the encryption of its archive.
+ *
+ * @internal
+ */
+export interface StoreEncryption {
+  /** The store's own `archive.encryptionKey`. */
+  readonly key: EncryptionOptions['encryptionKey'] | undefined
+  /** Reads the archive record (archive/tenure.ts), which shows the key of another member, or of an earlier run. */
+  readRecord(signal: AbortSignal): Promise<Uint8Array | undefined>
+}
+
+/**
+ * A store that can be backed up at one point in time.
+ *
+ * @internal
+ */
 export interface BackupSource extends Omit<BackupHead, 'id' | 'takenAtMs'> {
+  readonly encryption?: StoreEncryption | undefined
   /** For a store that is not running: when its time stopped, or null if that is unknown. Default: the current time. */
   readonly stoppedAtMs?: number | null
   openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
@@ -62,6 +88,8 @@ export function checkDestination(writable: Writable): void {
 /**
  * Writes a backup, and resolves to the totals once the writable has finished. Rejects if the writable fails or is
  * destroyed.
+ *
+ * @internal
  */
 export async function writeBackup(
   writable: Writable,
@@ -73,7 +101,7 @@ export async function writeBackup(
   const { signal, release } = signalOf(options, runtime, 'The backup did not finish')
   const progress = { entries: 0, bytes: 0 }
   try {
-    await pipeline(blocksOf(source, signal, runtime, progress, options.onProgress), writable, { signal })
+    await pipeline(blocksOf(source, signal, runtime, progress, options), writable, { signal })
     return progress
   } catch (error) {
     signal.throwIfAborted()
@@ -83,14 +111,34 @@ export async function writeBackup(
   }
 }
 
+/** Resolves to no keys for a backup in clear. */
+async function chooseKeys({ encryptionKey }: BackupOptions, store: StoreEncryption | undefined, signal: AbortSignal) {
+  const keys = keysToWrite(
+    withoutUndefined({ encryptionKey: encryptionKey === undefined ? store?.key : encryptionKey }),
+  )
+  if (keys.length > 0 || encryptionKey === false) return keys
+  const record = await store?.readRecord(signal)
+  const keyId = record && JSON.parse(Buffer.from(record).toString()).progress.keyId
+  if (!keyId) return keys
+  throw new RefusedError(
+    'WRONG_KEY',
+    `The store's archive is encrypted with the key ${keyId}, but this backup has no key: give one in \`encryptionKey\`, or pass \`encryptionKey: false\``,
+  )
+}
+
 async function* blocksOf(
   source: BackupSource,
   signal: AbortSignal,
   runtime: Runtime,
-  progress: { entries: number; bytes: number },
-  onProgress: BackupOptions['onProgress'],
+  progress: { entries: number; bytes: number; keyId?: string },
+  options: BackupOptions,
 ): AsyncGenerator<Uint8Array, void> {
-  const counted = (block: Uint8Array, entries: number) => {
+  const { onProgress } = options
+  const keys = await chooseKeys(options, source.encryption, signal)
+  const encryptor = keys.length === 0 ? undefined : (await loadEncryption()).encryptorOf(keys)
+  if (encryptor) progress.keyId = encryptor.keyId
+  const counted = async (clear: Uint8Array, entries: number) => {
+    const block = encryptor ? await encryptor.encrypt(clear) : clear
     progress.entries += entries
     progress.bytes += block.length
     inBackground(Promise.resolve(onProgress?.({ ...progress })))

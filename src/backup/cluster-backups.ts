@@ -7,7 +7,7 @@ import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/r
 import { guardProtocolVersion } from '../kv/index-guards.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
-import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
+import { type BackupOptions, type BackupProgress, type StoreEncryption, writeBackup } from './backup.js'
 import { type BarrierOptions, openBackupParts } from './barrier.js'
 import type { RestoreInput } from './input.js'
 import { type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
@@ -26,7 +26,7 @@ export class ClusterBackups {
     this.#options = options
   }
 
-  async backup(writable: Writable, options: BackupOptions): Promise<BackupProgress> {
+  async backup(writable: Writable, options: BackupOptions, encryption?: StoreEncryption): Promise<BackupProgress> {
     // A node holds only one checkpoint per group for each requesting peer.
     if (this.#isBackingUp) throw new OverloadedError('This node is taking a backup already; wait until it has finished')
     this.#isBackingUp = true
@@ -40,6 +40,7 @@ export class ClusterBackups {
         get shards() {
           return router.shards
         },
+        encryption,
         openBackupParts: (signal: AbortSignal) => openBackupParts(this.#options, signal),
       }
       return await writeBackup(writable, source, options, runtime)

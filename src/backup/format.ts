@@ -16,12 +16,14 @@ import { minSavedEntryBytes, readSavedEntry, type SavedEntry } from '../kv/codec
 const title = 'quorate backup '
 const version = 2
 const firstLine = `${title}${version}\n`
+/** How the encrypted form begins (encrypted-backup.ts). No block is long enough to begin with these letters. */
+export const encryptedStart = `${firstLine}key `
 /** The maximum length of the first line, which contains the title and the version, in any release. */
 const maxFirstLine = title.length + 8
 /** The size of the length and the checksum that precede each block's content. */
 const headBytes = 8
 /** Enough for the largest value that any store accepts, its key, and the other entries of a block. */
-const maxBlockBytes = 18 * 1024 * 1024
+export const maxBlockBytes = 18 * 1024 * 1024
 const BlockKind = { head: 1, entries: 2, end: 3 } as const
 
 /** Identifies a backup and the store that it was taken from. */

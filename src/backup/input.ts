@@ -1,17 +1,18 @@
 /**
- * BackupReader reads a backup from a path, a stream, S3 or an archive, compressed with gzip or not. A restore reads it
- * twice: first to verify it, and then to load it.
+ * BackupReader reads a backup from a path, a stream, S3 or an archive, encrypted or compressed with gzip or not. A
+ * restore reads it twice: first to verify it, and then to load it.
  *
  * Invariants:
  * 1. The second pass reads the source of the first. A regular file stays open between the two, so renaming another file
  *    over it has no effect. Any other input is copied during the first pass.
  * 2. An input that stalls never delays an abort.
+ * 3. A reader that has a key accepts no backup in clear, which anybody could have written.
  */
 
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { pipeline, Readable } from 'node:stream'
 import { createGunzip } from 'node:zlib'
-import type { RestoreSource } from '../base/archive-types.js'
+import type { EncryptionOptions, RestoreSource } from '../base/archive-types.js'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
@@ -19,9 +20,8 @@ import { takeOptions } from '../base/options/options.js'
 import { openPipe } from '../base/pipes.js'
 import { whenAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
-import { warnOnce } from '../base/warn-once.js'
-import { checkRestoreSource } from './archive/settings.js'
-import { type BackupBlock, badBackup, readBackup } from './format.js'
+import { checkRestoreSource, keysOf } from './archive/settings.js'
+import { type BackupBlock, badBackup, encryptedStart, readBackup } from './format.js'
 import { backupShapes } from './option-shapes.js'
 import { chunksOf, Spool } from './spool.js'
 
@@ -43,26 +43,32 @@ export type RestoreInput = BackupInput | AsyncIterable<Uint8Array> | RestoreSour
 type Chunks = AsyncIterable<Uint8Array>
 
 const loadArchive = onDemand(() => import('./archive/restore-point.js'))
+const loadEncryption = onDemand(() => import('./encrypted-backup.js'))
 
 /** An object with `to` is included, so that passing the option `archive` gets an error that names `from`. */
 const isSource = (input: RestoreInput): input is RestoreSource =>
   typeof input === 'object' && input !== null && !(Symbol.asyncIterator in input) && ('from' in input || 'to' in input)
 
 export class BackupReader {
-  /** The uncompressed bytes that the current pass has read. */
+  /** The bytes that the current pass has read, after gzip and before decryption. */
   bytes = 0
+  /** The id of the key, if the input is an encrypted backup. */
+  keyId: string | undefined
   /** The time of the restore point, if the input is an archive. */
   pointAtMs: number | undefined
   readonly #input: RestoreInput
   readonly #backupId: string | undefined
+  readonly #encryption: EncryptionOptions
   readonly #signal: AbortSignal
   readonly #streams: unknown[] = []
   #file: FileHandle | undefined
   #spool: Spool | undefined
 
   /** `backupId` is that of a restore that has begun, and selects its point of an archive. */
-  constructor(input: RestoreInput, signal: AbortSignal, backupId?: string) {
+  constructor(input: RestoreInput, signal: AbortSignal, options: EncryptionOptions = {}, backupId?: string) {
     this.#input = isSource(input) ? takeOptions(backupShapes.restoreSource, input) : input
+    const { encryptionKey } = options.encryptionKey === undefined && isSource(this.#input) ? this.#input : options
+    this.#encryption = encryptionKey === undefined ? {} : { encryptionKey }
     this.#signal = signal
     this.#backupId = backupId
     if (typeof input !== 'string' && typeof input !== 'function' && !isSource(input)) this.#own(input)
@@ -99,7 +105,8 @@ export class BackupReader {
     return this.#openSource({ from: input })
   }
 
-  async #openSource(source: RestoreSource): Promise<Chunks> {
+  async #openSource(given: RestoreSource): Promise<Chunks> {
+    const source = { ...given, ...this.#encryption }
     checkRestoreSource(source)
     const { from } = source
     const backup = isUrl(from)
@@ -113,9 +120,6 @@ export class BackupReader {
     const ignored = (['at', 'cluster'] as const).find((name) => source[name] !== undefined)
     if (ignored !== undefined)
       throw new InvalidArgumentError(`\`${ignored}\` applies only to an archive, but ${from} is a single backup`)
-    // A deployment may set the key for all its commands, so this is no error.
-    if (source.encryptionKey !== undefined)
-      warnOnce('QUORATE_ARCHIVE', `${from} is a single backup, which the key neither encrypts nor authenticates`)
     return backup
   }
 
@@ -185,7 +189,16 @@ export class BackupReader {
   async *#blocks(chunks: AsyncGenerator<Uint8Array, void>): AsyncGenerator<BackupBlock, void> {
     this.bytes = 0
     try {
-      yield* readBackup(this.#counted(uncompressed(chunks)))
+      const keys = keysOf(this.#encryption)
+      const [isEncrypted, all] = await startsWith(encryptedStart, this.#counted(uncompressed(chunks)))
+      const clear = isEncrypted ? (await loadEncryption()).decrypted(all, keys, (id) => (this.keyId = id)) : all
+      // An archive has authenticated its objects already.
+      const isForgeable = keys.length > 0 && !isEncrypted && this.pointAtMs === undefined
+      for await (const block of readBackup(clear)) {
+        // This waits for the first block, so that a file which is no backup at all is reported as such.
+        if (isForgeable) throw (await loadEncryption()).refuseClear(keys)
+        yield block
+      }
     } finally {
       // This is not awaited, because the decompressor may be waiting for a stalled input.
       chunks.return().catch(() => {})
@@ -200,10 +213,10 @@ export class BackupReader {
   }
 }
 
-/** Decompresses the stream if it begins with gzip's magic number. */
-async function* uncompressed(chunks: AsyncGenerator<Uint8Array, void>): AsyncGenerator<Uint8Array, void> {
+/** Resolves to whether a stream begins with these Latin-1 characters, and to the whole stream. */
+async function startsWith(magic: string, chunks: AsyncGenerator<Uint8Array, void>): Promise<[boolean, Chunks]> {
   let start = Buffer.alloc(0)
-  while (start.length < 2) {
+  while (start.length < magic.length) {
     const { done, value } = await chunks.next()
     if (done) break
     start = Buffer.concat([start, value])
@@ -212,7 +225,13 @@ async function* uncompressed(chunks: AsyncGenerator<Uint8Array, void>): AsyncGen
     yield start
     yield* chunks
   }
-  if (start[0] !== 0x1f || start[1] !== 0x8b) return yield* all()
+  return [start.toString('latin1', 0, magic.length) === magic, all()]
+}
+
+/** Decompresses the stream if it begins with gzip's magic number. */
+async function* uncompressed(chunks: AsyncGenerator<Uint8Array, void>): AsyncGenerator<Uint8Array, void> {
+  const [isCompressed, all] = await startsWith('\x1f\x8b', chunks)
+  if (!isCompressed) return yield* all
   try {
     // The pipeline destroys the decompressor with any error, so the iteration reports it.
     yield* pipeline(all, createGunzip({ chunkSize: 256 * 1024 }), () => {})

@@ -24,7 +24,14 @@ import { CommandStatus, stampEntry } from '../kv/codec/command.js'
 import { needsSpace } from '../kv/codec/restore-entry.js'
 import { readSavedEntry } from '../kv/codec/saved-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
-import { type BackupOptions, type BackupPart, type BackupProgress, isRevision, writeBackup } from './backup.js'
+import {
+  type BackupOptions,
+  type BackupPart,
+  type BackupProgress,
+  isRevision,
+  type StoreEncryption,
+  writeBackup,
+} from './backup.js'
 import { GroupBackup } from './group-backup.js'
 import type { RestoreInput } from './input.js'
 import { type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
@@ -37,11 +44,13 @@ export function backupLocal(
   writable: Writable,
   options: BackupOptions,
   runtime: Runtime,
+  key?: StoreEncryption['key'],
 ): Promise<BackupProgress> {
   const { id: clusterId, shards } = engine.identity
+  const encryption = { key, readRecord: async () => engine.readArchiveRecord() }
   return writeBackup(
     writable,
-    { clusterId, shards, openBackupParts: () => openLocalBackupParts(engine, runtime) },
+    { clusterId, shards, encryption, openBackupParts: () => openLocalBackupParts(engine, runtime) },
     options,
     runtime,
   ).catch((error: unknown) => {

@@ -14,11 +14,9 @@ import {
 } from '../base/options/option-kinds.js'
 import { s3 } from '../objects/option-shapes.js'
 
-const archiveAccess = {
-  // The key is checked where it is used, because the message about a wrong kind repeats the value.
-  encryptionKey: defined(anything, 'pass the key, or leave the option out for an archive that is not encrypted'),
-  s3: nested(s3),
-}
+// The key is checked where it is used, because the message about a wrong kind repeats the value.
+export const encryptionKey = defined(anything, 'pass the key, or false for no encryption')
+const archiveAccess = { encryptionKey, s3: nested(s3) }
 const restoreTime = {
   ...time,
   expected: 'a Date, a number or a string',
@@ -43,9 +41,11 @@ export const restoreFrom = {
 } as const
 
 export const backupShapes = {
-  backup: shape({ ...waitShape, onProgress: callback }),
-  restore: shape({ ...waitShape, onProgress: callback, keepExpired: boolean }),
+  backup: shape({ ...waitShape, onProgress: callback, encryptionKey }),
+  restore: shape({ ...waitShape, onProgress: callback, keepExpired: boolean, encryptionKey }),
+  verifyBackup: shape({ ...waitShape, encryptionKey }),
   verifyArchive: shape({ ...waitShape, cluster: string, ...archiveAccess }),
-  salvage: shape({ ...waitShape, onProgress: callback, onFinding: callback }),
+  checkLocal: shape({ ...waitShape, onProgress: callback, onFinding: callback }),
+  salvage: shape({ ...waitShape, onProgress: callback, onFinding: callback, encryptionKey }),
   restoreSource,
 }

@@ -14,7 +14,7 @@
  * 7. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
 
-import type { RestoreSource } from '../base/archive-types.js'
+import type { EncryptionOptions, RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
@@ -110,9 +110,12 @@ const movePollMs = 50
 const cancelTimeoutMs = 10_000
 
 /** Implements the public function of this name (node/offline.ts). */
-export async function verifyBackup(input: RestoreInput, options: WaitOptions = {}): Promise<BackupSummary> {
+export async function verifyBackup(
+  input: RestoreInput,
+  options: WaitOptions & EncryptionOptions = {},
+): Promise<BackupSummary> {
   const { signal, release } = signalOf(options, systemRuntime, 'The backup was not verified')
-  return (await verifyOnce(input, signal).finally(release)).summary
+  return (await verifyOnce(input, signal, options).finally(release)).summary
 }
 
 /** Verifies the backup of `restoreFrom`, and resolves to its id in hexadecimal. */
@@ -121,8 +124,12 @@ export async function identifyBackup(source: string | RestoreSource): Promise<st
   return Buffer.from(head.id).toString('hex')
 }
 
-async function verifyOnce(input: RestoreInput, signal = new AbortController().signal): Promise<VerifiedBackup> {
-  const reader = new BackupReader(input, signal)
+async function verifyOnce(
+  input: RestoreInput,
+  signal = new AbortController().signal,
+  options?: EncryptionOptions,
+): Promise<VerifiedBackup> {
+  const reader = new BackupReader(input, signal, options)
   return verify(reader, false).finally(() => reader.close())
 }
 
@@ -135,7 +142,7 @@ export async function restoreBackup(
   const { signal, release } = signalOf(options, runtime, 'The backup was not restored')
   let reader: BackupReader | undefined
   try {
-    reader = new BackupReader(input, signal, target.backupId)
+    reader = new BackupReader(input, signal, options, target.backupId)
     const { head, end, summary, hasTtls } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
     const takenAtMs = (options.keepExpired ?? reader.keepExpired) ? undefined : head.takenAtMs
@@ -191,11 +198,12 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     else if (block.kind === 'end') end = block.end
     else hasTtls ||= block.entries.some(({ expiry }) => typeof expiry === 'number')
   }
-  const { bytes, pointAtMs } = reader
+  const { bytes, pointAtMs, keyId } = reader
   const summary = {
     clusterId: head!.clusterId,
     entries: end!.entries,
     bytes,
+    ...(keyId !== undefined && { keyId }),
     ...(pointAtMs !== undefined && { pointAtMs }),
     ...(head!.takenAtMs !== undefined && { takenAtMs: head!.takenAtMs }),
   }

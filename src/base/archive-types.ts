@@ -1,13 +1,17 @@
 /** The public types of continuous backup (docs/operations/continuous-backup.md). */
 import type { S3Options } from './urls.js'
 
-/** What is needed to read or write an archive, besides its location. */
-export interface ArchiveAccess {
+/** The key of an archive or a backup. */
+export interface EncryptionOptions {
   /**
-   * The key of an encrypted archive: 32 random bytes, which may be given in hexadecimal or base64. Of several keys, the
-   * first encrypts, and any decrypts. Default: no encryption.
+   * 32 random bytes, which may be given in hexadecimal or base64, or false for no encryption. Of several keys, the first
+   * encrypts, and any decrypts. Default: no encryption, except that `backup` uses the key of the store's `archive`.
    */
-  readonly encryptionKey?: string | Uint8Array | readonly (string | Uint8Array)[]
+  readonly encryptionKey?: string | Uint8Array | readonly (string | Uint8Array)[] | false
+}
+
+/** What is needed to read or write an archive, besides its location. */
+export interface ArchiveAccess extends EncryptionOptions {
   /** The endpoint, region and credentials for an `s3://` URL. Default: the `AWS_*` environment variables. */
   readonly s3?: S3Options | undefined
 }

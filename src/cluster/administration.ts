@@ -12,7 +12,7 @@
 
 import type { Writable } from 'node:stream'
 import { decode } from '@msgpack/msgpack'
-import type { BackupOptions, BackupProgress } from '../backup/backup.js'
+import type { BackupOptions, BackupProgress, StoreEncryption } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
@@ -58,6 +58,7 @@ export interface AdministrationOptions extends ClusterContext {
   readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>
   readonly lastBackup: Pick<LastBackup, 'record'>
+  readonly encryption?: StoreEncryption
   readonly requestTimeoutMs: number
   /** Explains what the node itself is waiting for; undefined once it is in its cluster. */
   readonly whyWaiting: () => string | undefined
@@ -514,12 +515,14 @@ export class Administration {
   /**
    * Writes a point-in-time backup of all keys to a stream, and ends the stream. The cluster keeps serving; callers
    * pause once for a few milliseconds. If the backup contains a write, it also contains every write that was
-   * acknowledged before that write started. The cluster records the time of a complete backup for its metrics.
+   * acknowledged before that write started. The cluster records the time of a complete backup for its metrics. The backup
+   * is encrypted with `encryptionKey`, or else with the key of this node's `archive`.
    *
    * After a failure or an abort, the stream holds an incomplete backup, which `restore` rejects. The call then rejects
    * with the stream's error, the signal's reason, or one of these errors:
    *
    * @throws UnavailableError if a group or a node is unavailable for too long.
+   * @throws RefusedError `WRONG_KEY` if the cluster's archive is encrypted, and this call has no key.
    * @throws OverloadedError if this node is already taking a backup.
    * @example
    * import { createWriteStream } from 'node:fs'
@@ -528,7 +531,7 @@ export class Administration {
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
     const checked = checkOptions(backupShapes.backup, options)
-    const totals = await this.#backups.backup(writable, checked)
+    const totals = await this.#backups.backup(writable, checked, this.#options.encryption)
     await this.#options.lastBackup.record(checked.signal)
     return totals
   }
@@ -553,8 +556,8 @@ export class Administration {
    * The backup's age counts against the TTLs of its keys, unless `keepExpired` is set. The result says how many have
    * expired.
    *
-   * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`. Nothing was changed in these
-   * cases.
+   * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY`, `WRONG_KEY` or `WRONG_PROTOCOL`. Nothing was
+   * changed in these cases.
    * @throws UnavailableError if a group has no leader for too long.
    * @example
    * await node.cluster.restore('./backup')

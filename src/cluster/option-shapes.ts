@@ -1,4 +1,5 @@
 /** The options of administration and recovery. */
+import { encryptionKey } from '../backup/option-shapes.js'
 import {
   boolean,
   callback,
@@ -19,5 +20,11 @@ export const clusterShapes = {
   check: shape({ ...waitShape, repair: boolean, groups: numbers, onProgress: callback }),
   directory,
   recovery: shape({ ...directory, acceptLostGroups: boolean }),
-  survivors: shape({ ...waitShape, onProgress: callback, acceptLostGroups: boolean, temporaryFolder: string }),
+  survivors: shape({
+    ...waitShape,
+    onProgress: callback,
+    acceptLostGroups: boolean,
+    temporaryFolder: string,
+    encryptionKey,
+  }),
 }

@@ -20,17 +20,23 @@ import { syncPath } from '../base/files.js'
 import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { unlessAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
+import { encryptionIn } from '../environment/archive-key.js'
 import { checkStoreOptions, openClient, openExistingLocal, storeOptions } from './client.js'
 import type { Command } from './command.js'
 import { interruptible, OutputClosed } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
 export const describeBackup = ({ entries, bytes }: BackupProgress) => `${entries} entries, ${bytes} bytes`
+export const describeKey = ({ keyId }: BackupProgress) => (keyId ? `, encrypted with the key ${keyId}` : '')
 
 export const backup: Command = {
   usage: '<file or -> --seeds <address>,…',
   summary: 'Writes a point-in-time backup of all keys of a running cluster to a file or to s3://BUCKET/NAME.',
-  options: storeOptions,
+  options: {
+    ...storeOptions,
+    unencrypted: 'do not encrypt, even if QUORATE_ARCHIVE_KEY is set or the archive has a key',
+  },
+  flags: ['unencrypted'],
   arguments: 1,
   examples: [
     'quorate backup ./monday --seeds 127.0.0.1:7001,127.0.0.1:7002',
@@ -38,15 +44,16 @@ export const backup: Command = {
   ],
   run: async ([file], cliOptions) => {
     checkStoreOptions(cliOptions)
-    const timeout = timeoutOf(cliOptions)
+    const encryption = cliOptions['unencrypted'] ? { encryptionKey: false as const } : encryptionIn(process.env)
+    const options = { ...timeoutOf(cliOptions), ...encryption }
     const { result, isStandard } = await writeOutput(file!, 'backup', (writable, signal) =>
-      backUp(cliOptions, writable, { ...timeout, signal }),
+      backUp(cliOptions, writable, { ...options, signal }),
     ).catch((error) => {
       throw error instanceof OutputClosed
         ? new Error('The reader closed the pipe before the backup was complete')
         : error
     })
-    return isStandard ? 0 : `${file}: ${describeBackup(result)}`
+    return isStandard ? 0 : `${file}: ${describeBackup(result)}${describeKey(result)}`
   },
 }
 

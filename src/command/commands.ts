@@ -10,6 +10,7 @@ import { jobs } from './jobs/jobs.js'
 import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
+import { keyId } from './key-id.js'
 import { lock } from './lock.js'
 import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, safeToStop, undrain } from './operator.js'
@@ -26,7 +27,7 @@ const groups: Readonly<Record<string, Commands>> = {
   'Locks and queues': { lock, locks, queues, failed, retry },
   MapReduce: { run, jobs, map, reduce },
   Cluster: { serve, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },
-  'Backup and repair': { backup, restore, verify, check, salvage, inspect, recover },
+  'Backup and repair': { backup, restore, verify, 'key-id': keyId, check, salvage, inspect, recover },
   Installation: { compile },
 }
 

@@ -48,7 +48,7 @@ export function withFlags(message: string, flags: object): string {
     let isPossible = true
     const rewritten = clause.replace(quotedOrOption, (text, _quoted, name?: string, value?: string) => {
       if (name === undefined) return text
-      if (name === 'encryptionKey') return 'QUORATE_ARCHIVE_KEY'
+      if (name === 'encryptionKey') return value === 'false' ? '--unencrypted' : 'QUORATE_ARCHIVE_KEY'
       const flag = Object.hasOwn(renamed, name) ? renamed[name]! : kebabCase(name)
       if (Object.hasOwn(flags, flag)) return `--${flag}${argumentOf(value)}`
       if (name === 'longDowntime') return 'QUORATE_LONG_DOWNTIME'

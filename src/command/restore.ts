@@ -14,8 +14,8 @@ import { printable } from '../base/printable.js'
 import { formatDateMs } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
-import { archiveKeysOf } from '../environment/archive-key.js'
-import { describeBackup, refuseTerminal } from './backup.js'
+import { encryptionIn } from '../environment/archive-key.js'
+import { describeBackup, describeKey, refuseTerminal } from './backup.js'
 import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from './client.js'
 import type { Command, Output } from './command.js'
 import { withFlags } from './flag-names.js'
@@ -55,9 +55,9 @@ export const restore: Command = {
     checkStoreOptions(cliOptions)
     const { local } = cliOptions
     const timeout = timeoutOf(cliOptions)
-    const { name, input } = await inputOf(file!, cliOptions)
+    const { name, input, encryption } = await inputOf(file!, cliOptions)
     const done = await interruptible('signal', async (signal) => {
-      const options = { ...timeout, signal, keepExpired: cliOptions['keep-expired'] !== undefined }
+      const options = { ...timeout, ...encryption, signal, keepExpired: cliOptions['keep-expired'] !== undefined }
       if (local !== undefined) return restoreLocal(resolve(local), input, options)
       const node = await unlessAborted(openClient(cliOptions, timeout), signal)
       return node.cluster.restore(input, options).finally(() => node.close())
@@ -68,16 +68,17 @@ export const restore: Command = {
 }
 
 async function inputOf(file: string, { at, cluster }: CliOptions) {
+  const encryption = encryptionIn(process.env)
   if (file !== '-') {
     const { checkRestoreSource } = await import('../backup/archive/settings.js')
-    const source = { from: file, ...withoutUndefined({ at, cluster, encryptionKey: archiveKeysOf(process.env) }) }
+    const source = { from: file, ...withoutUndefined({ at, cluster }), ...encryption }
     checkRestoreSource(source)
-    return { name: file, input: source, source }
+    return { name: file, input: source, source, encryption }
   }
   if ((at ?? cluster) !== undefined)
     throw new InvalidArgumentError('--at and --cluster apply only to an archive, but standard input is a single backup')
   refuseTerminal(0)
-  return { name: 'standard input', input: process.stdin, source: undefined }
+  return { name: 'standard input', input: process.stdin, source: undefined, encryption }
 }
 
 async function restoreLocal(location: string, input: RestoreInput, options: RestoreOptions): Promise<RestoreSummary> {
@@ -113,11 +114,11 @@ export const verify: Command = {
   arguments: 1,
   examples: ['quorate verify ./monday', 'quorate verify - <monday.gz', 'quorate verify s3://backups/shop'],
   run: async ([file], cliOptions, print) => {
-    const { name, input, source } = await inputOf(file!, cliOptions)
+    const { name, input, source, encryption } = await inputOf(file!, cliOptions)
     if (source !== undefined && source.at === undefined && (await mayBeArchive(source))) return verifyAll(source, print)
     const { verifyBackup } = await import('../backup/restore.js')
-    const done = await verifyBackup(input)
-    return `${name} is intact: ${describeBackup(done)}, ${describeOrigin(done)}`
+    const done = await verifyBackup(input, encryption)
+    return `${name} is intact: ${describeBackup(done)}, ${describeOrigin(done)}${describeKey(done)}`
   },
 }
 

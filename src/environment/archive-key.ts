@@ -1,13 +1,26 @@
-/** Reads the encryption keys of an archive from the environment. They are no flag, which other users could see. */
+/** Reads the encryption keys of archives and backups from the environment. They are no flag, which other users could see. */
 import { readFileSync } from 'node:fs'
+import { keyVariableIn } from '../backup/archive/settings.js'
+import type { EncryptionOptions } from '../base/archive-types.js'
 import { InvalidArgumentError } from '../base/errors.js'
 
-/** An empty value counts as an invalid key, because ignoring it would turn the encryption off. */
+/** An empty or misnamed variable is an error, because ignoring it would turn the encryption off. */
 export function archiveKeysOf(environment: NodeJS.ProcessEnv): string | undefined {
   const { QUORATE_ARCHIVE_KEY: keys, QUORATE_ARCHIVE_KEY_FILE: path } = environment
   if (keys !== undefined && path)
     throw new InvalidArgumentError('Expected either QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE, but not both')
-  return path ? readKeyFile(path) : keys
+  if (path) return readKeyFile(path)
+  const unused = keys === undefined ? keyVariableIn(environment) : undefined
+  if (unused === undefined) return keys
+  throw new InvalidArgumentError(
+    `${unused} is set, but gives no key: unset it, or set QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE`,
+  )
+}
+
+/** The option for the calls of a command. */
+export function encryptionIn(environment: NodeJS.ProcessEnv): EncryptionOptions {
+  const encryptionKey = archiveKeysOf(environment)
+  return encryptionKey === undefined ? {} : { encryptionKey }
 }
 
 function readKeyFile(path: string): string {

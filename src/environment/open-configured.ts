@@ -50,7 +50,9 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
   const nested = (['jobs', 'limits', 'tuning', 'archive', 'jobStorage'] as const)
     .filter((name) => given[name] !== undefined)
     .map((name) => [name, { ...given[name], ...settings[name] }])
-  return { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
+  const options: StoreOptions = { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
+  // `env` has been read for a key, so one in the process's own environment is not meant for this store.
+  return options.archive ? { ...options, archive: { encryptionKey: false, ...options.archive } } : options
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {

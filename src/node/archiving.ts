@@ -1,6 +1,7 @@
 /** Connects an archiver to a member or a local store. Its code is loaded only with the option `archive`. */
 
 import type { ArchivedStore, ArchiverFactory, RecordSlot } from '../backup/archive/archiver.js'
+import type { StoreEncryption } from '../backup/backup.js'
 import type { ArchiveOptions } from '../base/archive-types.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { onDemand } from '../base/on-demand.js'
@@ -17,6 +18,12 @@ const recordTimeoutMs = 10_000
 export async function prepareArchiver(options: ArchiveOptions): Promise<ArchiverFactory> {
   return (await loadArchiver()).prepareArchiver(options)
 }
+
+/** The read is stale, so that a backup needs no majority of the meta group. */
+export const encryptionOf = (client: KvClient, archive: ArchiveOptions | undefined): StoreEncryption => ({
+  key: archive?.encryptionKey,
+  readRecord: async (signal) => (await client.readMeta(recordKey, { signal, consistency: 'stale' }))?.value,
+})
 
 /** A member keeps the archive record in the meta group. It closes sooner, because the others go on archiving. */
 export function archivedMember({ nodeId, router, onNotice }: MemberContext, client: KvClient): ArchivedStore {

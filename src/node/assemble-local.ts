@@ -4,6 +4,7 @@
  */
 
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
+import type { StoreEncryption } from '../backup/backup.js'
 import { CorruptionError } from '../base/errors.js'
 import { failureFields } from '../base/notice-fields.js'
 import { withDefaults } from '../base/options/options.js'
@@ -46,6 +47,7 @@ export interface LocalParts {
   readonly locks: ReturnType<typeof createNodeLocks>
   readonly runner: JobRunner
   readonly archiver: Archiver | undefined
+  readonly encryptionKey: StoreEncryption['key']
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
@@ -172,7 +174,8 @@ export function assembleLocal(
     () => engine.close(),
     releaseProcess,
   ]
-  return { runtime, engine, kv, locks, runner, archiver, createClient, stopServing, closers }
+  const encryptionKey = options.archive?.encryptionKey
+  return { runtime, engine, kv, locks, runner, archiver, encryptionKey, createClient, stopServing, closers }
 }
 
 function noticesOf({ runtime = systemRuntime, logger }: LocalOptions): Notices {

@@ -16,11 +16,12 @@ import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import { statusOfCluster } from '../status/cluster-status.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
+import { encryptionOf } from './archiving.js'
 import { closeJobs } from './close-jobs.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
-import type { CommonOptions } from './options.js'
+import type { CommonOptions, DataOptions } from './options.js'
 import { closeLocks, Shutdown } from './shutdown.js'
 import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
@@ -36,7 +37,7 @@ export interface NodeBase
 }
 
 /** Adds locks, jobs and administration to the key-value layer. */
-export function assembleNode(base: NodeBase, options: CommonOptions): Node {
+export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataOptions, 'archive'>): Node {
   const { nodeId, runtime, router, messenger, client, closers } = base
   const { location, ...tasks } = base.tasks
   const locks = createNodeLocks(client, { ...options.locks, runtime })
@@ -55,7 +56,8 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const onWarning = (text: string) =>
     publishTo(options.logger)({ nodeId, level: 'warn', code: 'BACKUP_NOT_RECORDED', text, atMs: runtime.wallClockMs() })
   const lastBackup = new LastBackup({ runtime, client, onWarning })
-  const cluster = new Administration({ ...administration, checks, lastBackup })
+  const encryption = encryptionOf(client, options.archive)
+  const cluster = new Administration({ ...administration, checks, lastBackup, encryption })
   const monitor: Monitor = {
     kv: client,
     operations: client.metrics,

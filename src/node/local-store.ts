@@ -150,7 +150,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * await store.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
-    return backupLocal(this.#parts.engine, writable, checkOptions(backupShapes.backup, options), this.#parts.runtime)
+    const { engine, runtime, encryptionKey } = this.#parts
+    return backupLocal(engine, writable, checkOptions(backupShapes.backup, options), runtime, encryptionKey)
   }
 
   /**

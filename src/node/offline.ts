@@ -3,10 +3,10 @@
 import { Stream, type Writable } from 'node:stream'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
-import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
-import type { TimelineReport, VerifyArchiveOptions } from '../base/archive-types.js'
+import type { CheckLocalOptions, SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
+import type { EncryptionOptions, TimelineReport, VerifyArchiveOptions } from '../base/archive-types.js'
 import { onDemand } from '../base/on-demand.js'
-import { string, waitShape } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { clusterShapes } from '../cluster/option-shapes.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
@@ -28,18 +28,21 @@ function deferError(stream: unknown): void {
 /**
  * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
  * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
- * `WRONG_PROTOCOL` if a later release wrote it. Of an archive, it verifies one restore point. By default there is no
- * timeout.
+ * `WRONG_KEY` if it needs another key, or none, or `WRONG_PROTOCOL` if a later release wrote it. Of an archive, it
+ * verifies one restore point. By default there is no timeout.
  *
  * @example
  * const { entries } = await verifyBackup('./backup')
  */
-export async function verifyBackup(input: RestoreInput, options?: WaitOptions): Promise<BackupSummary> {
+export async function verifyBackup(
+  input: RestoreInput,
+  options?: WaitOptions & EncryptionOptions,
+): Promise<BackupSummary> {
   checkSurplus('verifyBackup', 2, arguments)
-  const wait = checkOptions(waitShape, options)
+  const checked = checkOptions(backupShapes.verifyBackup, options)
   deferError(input)
   const source = absoluteUnlessUrl(input)
-  return (await loadRestore()).verifyBackup(source, wait)
+  return (await loadRestore()).verifyBackup(source, checked)
 }
 
 /**
@@ -95,7 +98,7 @@ export async function salvageLocal(
  * @example
  * const { findings } = await checkLocal('./local-data', { onFinding: ({ message }) => console.error(message) })
  */
-export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
+export async function checkLocal(location: string, options: CheckLocalOptions = noOptions): Promise<SalvageSummary> {
   checkSurplus('checkLocal', 2, arguments)
   const path = absolute(location)
   return (await loadSalvage()).checkLocal(path, options)
@@ -122,8 +125,8 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  * open the node as usual, and let the other nodes join it with empty data directories and `seeds`.
  *
  * **Acknowledged writes can be lost:** those that a majority without this node had, and that this node had not received
- * yet. **Unacknowledged writes can appear:** those that were in flight. If several nodes survive, use
- * `recoverToBackup`, which keeps what any of them holds.
+ * yet. **Unacknowledged writes can appear:** those that were in flight. The result says whether a transaction may
+ * be incomplete. If several nodes survive, use `recoverToBackup`, which keeps what any of them holds.
  *
  * @throws RefusedError `NO_DATA` or `FOLDER_IN_USE` as for `inspectFolder`, or `GROUPS_LOST` if the directory lacks
  * groups of the cluster and `acceptLostGroups` is not set.
@@ -143,7 +146,7 @@ export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<R
  * never changes the directories, but needs temporary space for a copy of each.
  *
  * **Acknowledged writes can be lost** in a group whose majority is gone, and writes that were in flight can appear. The
- * result names such groups, and lists the transactions that remain in doubt.
+ * result names such groups, says whether a transaction may be incomplete, and lists those that are known to be in doubt.
  *
  * @throws RefusedError `FOLDER_IN_USE` if a node is running, `NO_DATA` or `WRONG_FOLDER` if a directory is not a node's,
  * `WRONG_CLUSTER` if the directories belong to different clusters, `WRONG_PROTOCOL` if they need a later release, or

@@ -14,6 +14,7 @@ import { chmod, copyFile, mkdir, readdir, stat, writeFile } from 'node:fs/promis
 import { tmpdir } from 'node:os'
 import { join, sep } from 'node:path'
 import type { Writable } from 'node:stream'
+import { keysToWrite } from '../backup/archive/settings.js'
 import { checkDestination } from '../backup/backup.js'
 import { isDirectory, lockForReading } from '../backup/salvage/source-directory.js'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../base/errors.js'
@@ -40,6 +41,8 @@ export async function recoverToBackup(
   options: RecoverToBackupOptions,
 ): Promise<RecoverySummary> {
   checkDestination(writable)
+  // An invalid key is refused before the directories are copied.
+  keysToWrite(options)
   const { temporaryFolder = tmpdir() } = options
   const { signal, release } = signalOf(options, runtime, 'The recovery did not finish')
   const releases = [release]

@@ -31,7 +31,7 @@ const cases: readonly Case[] = [
   ...onBoth('delete other', /^deleted/),
   ...onBoth('scan shop/ --limit 1 --reverse --keys --json', /^"shop\/b"\n$/),
   ['watch shop/ --json --seeds SEED --transport tcp.mjs', /"key":"shop\/b"/],
-  ...onBoth('export NEW --prefix shop/', /: 2 keys exported/),
+  ...onBoth('export NEW --prefix shop/ --unencrypted', /: 2 keys exported/),
   ...onBoth(
     `import odd.csv --key x --prefix odd/ ${dialect} --keep-last --skip-bad-records 1 --reset-indexes --max-value-bytes 16777216`,
     /: 1 key imported/,
@@ -57,7 +57,7 @@ const cases: readonly Case[] = [
   ],
   ['run word-count --out NEW --reducers 1 --prefix shop/ --seeds SEED --transport tcp.mjs', /^tea\t2\n$/],
   ['run word-count --out NEW --reducers 1 --prefix shop/ --local local', /^tea\t2\n$/],
-  ...onBoth('backup NEW', / entries/),
+  ...onBoth('backup NEW --unencrypted', / entries/),
   [`restore backup --local NEW --keep-expired ${timeout}`, / entries/],
   [`restore backup --seeds EMPTY --transport tcp.mjs ${timeout}`, / entries/],
   ['verify backup', / entries/],
@@ -137,6 +137,8 @@ describe('the flags of the reference', () => {
     const lines = [...cases.map(([line]) => line), mapLine, reduceLine, ...serveLines, `run ${sparkFlags.join(' ')}`]
     // The test of the package runs this command, because it replaces the binary that other tests use.
     lines.push('compile ')
+    // test/backup/encryption.test.ts runs this command, which needs a key.
+    lines.push('key-id ')
     const commands = [...sections].filter(([title]) => title.startsWith('quorate '))
     expect(commands).to.not.be.empty
     for (const [title, rows] of commands) {

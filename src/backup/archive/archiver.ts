@@ -15,7 +15,7 @@ import { Waiters, waitAtMost } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { openObjectStore } from '../../objects/open.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
-import { Envelope } from './envelope.js'
+import { Envelope, formatAt } from './envelope.js'
 import { newProgress } from './progress.js'
 import { defaultIntervalMs, defaultRetentionMs, keysOf } from './settings.js'
 import { type ArchiveRecord, heartbeatMs, Tenure } from './tenure.js'
@@ -87,7 +87,7 @@ export class Archiver {
     this.#store = store
     this.#archived = archived
     this.#runtime = archived.context.runtime
-    this.#envelope = new Envelope(keysOf(options))
+    this.#envelope = new Envelope(keysOf(options), () => formatAt(archived.context.router.protocolVersion))
     this.#openedAtMs = this.#runtime.wallClockMs()
   }
 

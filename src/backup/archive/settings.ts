@@ -1,17 +1,18 @@
 /**
- * Checks the option `archive` and the source of a restore, without loading the code that uses them.
+ * Checks the option `archive`, the source of a restore and encryption keys, without loading the code that uses them.
  *
- * Invariant: no error repeats an encryption key.
+ * Invariants:
+ * 1. No error repeats an encryption key.
+ * 2. While the process has a variable for a key, nothing is written in clear unless `encryptionKey` is false.
  */
 
-import type { ArchiveAccess, ArchiveOptions, RestoreSource } from '../../base/archive-types.js'
+import type { ArchiveAccess, ArchiveOptions, EncryptionOptions, RestoreSource } from '../../base/archive-types.js'
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { enclosingPaths, realPathOf, refuseReservedPath } from '../../base/owned-paths.js'
 import { formatDateMs, parseDateMs } from '../../base/runtime.js'
 import { isUrl } from '../../base/urls.js'
-import { warnOnce } from '../../base/warn-once.js'
 import { s3SettingsOf } from '../../objects/s3-settings.js'
 
 export const defaultRetentionMs = 7 * 86_400_000
@@ -37,12 +38,7 @@ export function checkArchiveOptions(options: ArchiveOptions, location: string): 
     throw new InvalidArgumentError(
       `Expected \`intervalMs\` to be between ${minIntervalMs} and ${idleIntervalMs}, got ${intervalMs}`,
     )
-  const variable = Object.keys(process.env).find((name) => /^QUORATE_ARCHIVE_\w*KEY/.test(name) && process.env[name])
-  if (variable !== undefined && options.encryptionKey === undefined)
-    warnOnce(
-      'QUORATE_ARCHIVE',
-      `the archive is not encrypted, although ${variable} is set: a program needs \`encryptionKey\`, and a command QUORATE_ARCHIVE_KEY`,
-    )
+  keysToWrite(options)
   if (isUrl(to)) return
   if (to.split(/[/\\]/).includes('~'))
     throw new InvalidArgumentError(`Only a shell expands the "~" in ${to}: give the full path of the archive`)
@@ -66,9 +62,22 @@ function checkAccess(location: string, access: ArchiveAccess): void {
   keysOf(access)
 }
 
-/** Returns no keys for an archive without encryption. */
-export function keysOf({ encryptionKey }: ArchiveAccess): Uint8Array[] {
-  if (encryptionKey === undefined) return []
+/** Returns the name of a variable that is meant to hold a key, even if it is empty or not the right name. */
+export const keyVariableIn = (environment: NodeJS.ProcessEnv): string | undefined =>
+  Object.keys(environment).find((name) => /^QUORATE_ARCHIVE_(?:ENCRYPTION_)?KEY/.test(name))
+
+/** Like `keysOf`, for a writer. Throws InvalidArgumentError if it would ignore a key in the environment. */
+export function keysToWrite(options: EncryptionOptions): Uint8Array[] {
+  const variable = options.encryptionKey === undefined ? keyVariableIn(process.env) : undefined
+  if (variable === undefined) return keysOf(options)
+  throw new InvalidArgumentError(
+    `${variable} is set, but this call does not read it: pass the key in \`encryptionKey\`, or \`encryptionKey: false\` to write unencrypted data`,
+  )
+}
+
+/** Returns no keys if there is no encryption. */
+export function keysOf({ encryptionKey }: EncryptionOptions): Uint8Array[] {
+  if (encryptionKey === undefined || encryptionKey === false) return []
   const keys = [encryptionKey].flat().flatMap(decodeKeys)
   if (keys.length > 0 && keys.every(({ length }) => length === keyBytes)) return keys
   throw new InvalidArgumentError(

@@ -29,11 +29,14 @@ import { lockSource } from './source-directory.js'
 
 export type { SalvageFinding } from './findings.js'
 
-/** Options of `salvageLocal` and `checkLocal`. */
+/** Options of `salvageLocal`. */
 export interface SalvageOptions extends BackupOptions {
   /** Called for each finding. A promise that it returns is awaited. If it fails, the call rejects with that error. */
   readonly onFinding?: ((finding: SalvageFinding) => unknown) | undefined
 }
+
+/** Options of `checkLocal`. */
+export type CheckLocalOptions = Omit<SalvageOptions, 'encryptionKey'>
 
 /** The totals of a salvage: the entries and bytes of the backup, and the number of findings of each kind. */
 export interface SalvageSummary extends BackupProgress {
@@ -61,9 +64,9 @@ export async function salvageLocal(
 }
 
 /** Implements the public function of this name (node/offline.ts). */
-export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
+export async function checkLocal(location: string, options: CheckLocalOptions = noOptions): Promise<SalvageSummary> {
   const discard = new Writable({ write: (_chunk, _encoding, done) => done() })
-  return salvage(location, discard, checkOptions(backupShapes.salvage, options), true)
+  return salvage(location, discard, { ...checkOptions(backupShapes.checkLocal, options), encryptionKey: false }, true)
 }
 
 async function salvage(
@@ -110,7 +113,7 @@ async function salvage(
       stoppedAtMs: keys.stoppedAtMs,
       openBackupParts: async () => [part],
     }
-    const progress = await writeBackup(writable, head, { signal, onProgress: options.onProgress }, systemRuntime)
+    const progress = await writeBackup(writable, head, { ...options, signal, timeoutMs: undefined }, systemRuntime)
     const { lost, doubtful, range } = findings.counts
     return { ...progress, isComplete: lost + doubtful + range === 0, findings: findings.counts }
   } catch (cause) {

@@ -11,6 +11,7 @@ import { stat } from 'node:fs/promises'
 import { PassThrough, type Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { WriteStream } from 'node:tty'
+import { keyVariableIn } from '../../backup/archive/settings.js'
 import { readBackup } from '../../backup/format.js'
 import { commonLength, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -35,7 +36,12 @@ import { describeView, listIndexedViews, viewOfCatalog } from './indexes.js'
 export const exportKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
   summary: 'Exports keys and values as JSON Lines, to a file or s3://, all from one point in time.',
-  options: { ...storeOptions, prefix: 'export only the keys with this prefix' },
+  options: {
+    ...storeOptions,
+    prefix: 'export only the keys with this prefix',
+    unencrypted: 'confirm clear text, if QUORATE_ARCHIVE_KEY is set',
+  },
+  flags: ['unencrypted'],
   arguments: 1,
   examples: [
     'quorate export users.jsonl --prefix users/ --seeds 127.0.0.1:7001',
@@ -43,6 +49,9 @@ export const exportKeys: Command = {
   ],
   async run([file], cliOptions) {
     checkStoreOptions(cliOptions)
+    const variable = keyVariableIn(process.env)
+    if (variable !== undefined && !cliOptions['unencrypted'])
+      throw new InvalidArgumentError(`${variable} is set, but an export is clear text: pass --unencrypted to confirm`)
     const prefix = Buffer.from(cliOptions['prefix'] ?? '')
     if (isOwnKey(prefix))
       throw new InvalidArgumentError(`The keys under ${ownPrefix} are never exported: use quorate scan to see them`)
@@ -73,7 +82,7 @@ async function exportTo(file: string, prefix: Buffer, cliOptions: CliOptions, pr
     }
     if (prefersSnapshot) return unlessAborted(withKv(cliOptions, fromSnapshot), signal)
     const backup = new PassThrough()
-    const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
+    const reading = backUp(cliOptions, backup, { ...timeout, signal, encryptionKey: false }, 'backupUnrecorded').catch(
       (error) => void backup.destroy(error),
     )
     try {

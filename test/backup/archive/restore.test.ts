@@ -164,15 +164,14 @@ describe('a restore from an archive', () => {
     expect((await verifyArchive(site.to))[0]!.periods.map(({ toMs }) => toMs)).to.deep.equal([first.at])
   })
 
-  scenario('warns of other timelines, and of a time or a key that has no effect', async (site) => {
+  scenario('warns of other timelines, and of a time that has no effect', async (site) => {
     const { at } = await site.write('real')
-    process.env['QUORATE_ARCHIVE_KEY'] = 'unused'
-    await site.write('rehearsed', {}, 'rehearsal').finally(() => delete process.env['QUORATE_ARCHIVE_KEY'])
+    await site.write('rehearsed', {}, 'rehearsal')
     for (const time of [Date.now(), at])
       await (
         await openLocal({ location: join(site.directory, 'new'), restoreFrom: { from: site.to, at: time } })
       ).close()
-    expect(site.warnings.join()).to.match(/is not encrypted.*newest of several timelines.*has been restored already/)
+    expect(site.warnings.join()).to.match(/newest of several timelines.*has been restored already/)
   })
 
   scenario('refuses options that it would ignore', async (site) => {
