@@ -69,6 +69,8 @@ export interface RecoveryOptions extends FolderOptions {
 export interface Recovery extends FolderInspection {
   /** The id of the new cluster. */
   readonly newClusterId: string
+  /** Whether the new cluster may have only some writes of a transaction. If so, check the application's data. */
+  readonly mayHavePartialTransactions: boolean
 }
 
 /** Implements the public function of this name (node/offline.ts). */
@@ -85,8 +87,7 @@ export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<R
     const survivor = await examineSurvivor(directory, runtime)
     const inspection = inspectionOf(survivor)
     const { missing } = inspection
-    const newClusterId = await recoverInPlace(survivor, { directory, runtime, missing, acceptLostGroups })
-    return { ...inspection, newClusterId }
+    return { ...inspection, ...(await recoverInPlace(survivor, { directory, runtime, missing, acceptLostGroups })) }
   })
 }
 

@@ -10,6 +10,7 @@ import type { FolderInspection } from '../cluster/recovery.js'
 import { clusterOptions, withClient } from './client.js'
 import type { Command } from './command.js'
 import { type CliOptions, timeoutOf } from './options.js'
+import { describeAtomicity, exitCodeWithLosses } from './salvage.js'
 
 function departureOf(cliOptions: CliOptions) {
   return { ...timeoutOf(cliOptions), force: cliOptions['force'] !== undefined }
@@ -132,7 +133,7 @@ export const recover: Command = {
     to: 'write a backup to this new file, and change no directory; exits with 3 if data is lost or in doubt',
     temporary: 'with --to, where to keep working copies of the directories; default: beside the file',
     'timeout-ms': 'with --to, give up after this many milliseconds',
-    yes: 'without --to, confirm that the majority is permanently lost and that this is the most up-to-date survivor',
+    yes: 'without --to, confirm that the majority is permanently lost and that this is the most up-to-date survivor; exits with 3 if transactions are in doubt',
     'accept-lost-groups': 'continue even if the directories lack some groups or shards; their keys are lost',
     json: 'print the result as JSON',
   },
@@ -155,8 +156,11 @@ export const recover: Command = {
     const acceptLostGroups = cliOptions['accept-lost-groups'] !== undefined
     const { recoverFromQuorumLoss } = await import('../cluster/recovery.js')
     const done = await recoverFromQuorumLoss({ location: location!, acceptLostGroups })
-    return cliOptions['json']
-      ? JSON.stringify(done)
-      : `${describeDirectory(done)}\nthe new cluster id is ${done.newClusterId}`
+    const exitCode = done.mayHavePartialTransactions ? exitCodeWithLosses : 0
+    // The exit code must hold even if the reader closes the pipe now.
+    process.exitCode = exitCode
+    const lines = [describeDirectory(done), ...describeAtomicity(done), `the new cluster id is ${done.newClusterId}`]
+    await print(cliOptions['json'] ? JSON.stringify(done) : lines.join('\n'))
+    return exitCode
   },
 }

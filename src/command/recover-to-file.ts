@@ -9,13 +9,14 @@ import type { BackupProgress } from '../backup/backup.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { RecoverySummary } from '../cluster/survivors/summary.js'
+import { encryptionIn } from '../environment/archive-key.js'
 import { recoverToBackup } from '../node/offline.js'
-import { describeBackup, replaceFile } from './backup.js'
+import { describeBackup, describeKey, replaceFile } from './backup.js'
 import type { Command } from './command.js'
 import { toJson } from './data.js'
 import { interruptible } from './interruption.js'
 import { timeoutOf } from './options.js'
-import { checkTarget, exitCodeWithLosses } from './salvage.js'
+import { checkTarget, describeAtomicity, exitCodeWithLosses } from './salvage.js'
 import { showProgress } from './terminal.js'
 
 export const recoverToFile: Command['run'] = async (directories, cliOptions, print) => {
@@ -25,6 +26,7 @@ export const recoverToFile: Command['run'] = async (directories, cliOptions, pri
     if (await checkTarget(directory, file)) throw new InvalidArgumentError(`${file} exists already: name a new file`)
   const options = {
     ...timeoutOf(cliOptions),
+    ...encryptionIn(process.env),
     acceptLostGroups: cliOptions['accept-lost-groups'] !== undefined,
     // The system's temporary directory is often small, or in memory.
     temporaryFolder: cliOptions['temporary'] ?? dirname(file),
@@ -35,7 +37,7 @@ export const recoverToFile: Command['run'] = async (directories, cliOptions, pri
   ).finally(() => showProgress(''))
   const inDoubt = summary.inDoubt.map((each) => ({ ...each, keys: each.keys.map(toJson) }))
   const findings = summary.lostShards.length + summary.outdatedShards.length + inDoubt.length
-  const exitCode = findings === 0 ? 0 : exitCodeWithLosses
+  const exitCode = findings === 0 && !summary.mayHavePartialTransactions ? 0 : exitCodeWithLosses
   // The exit code must hold even if the reader closes the pipe now.
   process.exitCode = exitCode
   if (cliOptions['json']) await print(JSON.stringify({ ...summary, inDoubt }))
@@ -55,5 +57,6 @@ function* report(file: string, summary: RecoverySummary): Generator<string> {
   if (outdatedShards.length > 0) yield `outdated shards: ${outdatedShards.join(', ')}`
   for (const { id, outcome, keys } of inDoubt)
     yield `in doubt: ${outcome} transaction ${id}, keys ${JSON.stringify(keys.map(toJson))}`
-  yield `${file}: ${describeBackup(summary)}`
+  yield* describeAtomicity(summary)
+  yield `${file}: ${describeBackup(summary)}${describeKey(summary)}`
 }

@@ -8,7 +8,8 @@ import { dirname, sep } from 'node:path'
 import type { BackupProgress } from '../backup/backup.js'
 import type { SalvageFinding, SalvageSummary } from '../backup/salvage/salvage.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { describeBackup, isStandardOutput, replaceFile } from './backup.js'
+import { encryptionIn } from '../environment/archive-key.js'
+import { describeBackup, describeKey, isStandardOutput, replaceFile } from './backup.js'
 import type { Command } from './command.js'
 import { toJson } from './data.js'
 import { interruptible, OutputClosed } from './interruption.js'
@@ -16,6 +17,12 @@ import { timeoutOf } from './options.js'
 import { showProgress } from './terminal.js'
 
 export const exitCodeWithLosses = 3
+
+/** The line that both forms of `recover` add to their reports. */
+export const describeAtomicity = ({ mayHavePartialTransactions }: { readonly mayHavePartialTransactions: boolean }) =>
+  mayHavePartialTransactions
+    ? ['in doubt: any transaction over several groups may be half applied; check the keys that are written together']
+    : []
 
 export const salvage: Command = {
   usage: '<directory> <file>',
@@ -28,7 +35,7 @@ export const salvage: Command = {
   arguments: 2,
   examples: ['quorate salvage ./data ./salvaged', 'quorate salvage ./data ./salvaged --json >findings.jsonl'],
   run: async ([directory, file], cliOptions, print) => {
-    const timeout = timeoutOf(cliOptions)
+    const options = { ...timeoutOf(cliOptions), ...encryptionIn(process.env) }
     const found = await checkTarget(directory!, file!)
     const { salvageLocal } = await import('../backup/salvage/salvage.js')
     const onProgress = (progress: BackupProgress) => showProgress(describeBackup(progress))
@@ -38,7 +45,7 @@ export const salvage: Command = {
     }
     const summary = await interruptible('signal', (signal) =>
       replaceFile(file!, found, (writable) =>
-        salvageLocal(directory!, writable, { ...timeout, signal, onProgress, onFinding }),
+        salvageLocal(directory!, writable, { ...options, signal, onProgress, onFinding }),
       ),
     )
       .catch((error: unknown) => {
@@ -77,5 +84,5 @@ export function findingAsJson(finding: SalvageFinding): string {
 
 function describe({ isComplete, findings: { lost, doubtful, range }, ...progress }: SalvageSummary): string {
   const losses = `${lost} lost and ${doubtful} doubtful keys, and ${range} ranges of unknown keys`
-  return `${describeBackup(progress)}; ${isComplete ? 'no key is lost' : losses}`
+  return `${describeBackup(progress)}${describeKey(progress)}; ${isComplete ? 'no key is lost' : losses}`
 }

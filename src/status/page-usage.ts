@@ -24,14 +24,19 @@ function sumOf(values: readonly (number | undefined)[]): number | undefined {
   return values.includes(undefined) ? undefined : values.reduce((sum: number, value) => sum + value!, 0)
 }
 
-export function totals({ groups, nodes }: ClusterStatus, lastBackupAtMs: number | null, nowMs: number): Markup {
+export function totals(
+  { groups, nodes, archive }: ClusterStatus,
+  lastBackupAtMs: number | null,
+  nowMs: number,
+): Markup {
   const metrics = groups.filter(({ shards }) => shards > 0).map((group) => metricsOf(group, nodes))
   const total = (field: 'operationsPerSecond' | 'keys' | 'bytes') => sumOf(metrics.map((each) => each?.[field]))
+  const times = [lastBackupAtMs, archive?.lastPointAtMs].filter((each) => typeof each === 'number')
   const figures = Object.entries({
     'operations/s': formatNumber(total('operationsPerSecond')),
     keys: formatNumber(total('keys')),
     size: formatBytes(total('bytes')),
-    'last backup': lastBackupAtMs === null ? 'none known' : `${formatDuration(nowMs - lastBackupAtMs)} ago`,
+    'last backup': times.length === 0 ? 'none known' : `${formatDuration(nowMs - Math.max(...times))} ago`,
   })
   return html`<dl>${figures.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`
 }

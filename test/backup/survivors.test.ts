@@ -44,7 +44,8 @@ type Load = Awaited<ReturnType<typeof startLoad>>
 type Merged = Awaited<ReturnType<RecoveryLab['merge']>>
 
 /** Checks that earlier transactions are complete, and that each halved one is listed. Returns how many are halved. */
-function check(load: Load, { values, inDoubt, lostShards }: Merged, beforeMs: number): number {
+function check(load: Load, merged: Merged, beforeMs: number): number {
+  const { values, inDoubt, lostShards } = merged
   const listed = inDoubt.filter(({ outcome }) => outcome === 'partial').flatMap((each) => each.keys.map(text))
   let halved = 0
   expect(load.filter(({ acknowledgedMs }) => acknowledgedMs <= beforeMs).length).to.be.above(20)
@@ -54,6 +55,7 @@ function check(load: Load, { values, inDoubt, lostShards }: Merged, beforeMs: nu
     if (acknowledgedMs <= beforeMs) expect(found).to.deep.equal(expected)
     if (found.length === 0 || found.length === expected.length) continue
     expect(listed, `the keys in doubt, of ${names}`).to.include.members(found)
+    expect(merged.mayHavePartialTransactions).to.equal(true)
     halved++
   }
   return halved
@@ -118,7 +120,12 @@ describe('recovery from the survivors of a simulated cluster', () => {
           await lab.sleep(200)
           const merged = await lab.merge(survivors)
           expect(check(load, merged, lab.runtime.nowMs())).to.equal(0)
-          expect(merged).to.deep.include({ inDoubt: [], outdatedShards: [], skipped: [] })
+          expect(merged).to.deep.include({
+            inDoubt: [],
+            outdatedShards: [],
+            skipped: [],
+            mayHavePartialTransactions: false,
+          })
           expect(merged.groups.map(({ hasMajority }) => hasMajority)).to.not.include(false)
         },
         { compactLogBytes: 5000, flushAfterMs: 50 },
@@ -189,6 +196,42 @@ describe('recovery from the survivors of a simulated cluster', () => {
       },
       { compactLogBytes: 100_000, flushAfterMs: 50 },
     ))
+
+  it('reports a halved transaction that all logs have forgotten', () =>
+    withRecoveryLab(
+      firstSeed,
+      async (lab) => {
+        const kv = (await lab.createClient()) as Store
+        const { pair, replace } = await writePair(lab, kv)
+        const [kept, lagging] = [1, 2].map((group) => lab.holders(group)[0]!) as [number, number]
+        await lab.sleep(200)
+        lab.crash(lagging)
+        await replace(kv)
+        await lab.sleep(200)
+        while (!lab.isCompacted(kept, 1)) await kv.put(`{${pair[0]}}`, 'x'.repeat(10_000))
+        const merged = await lab.merge([kept, lagging])
+        expect(pair.map((key) => merged.values.get(key))).to.deep.equal(['new', 'old'])
+        expect(merged).to.deep.include({ inDoubt: [], mayHavePartialTransactions: true })
+      },
+      { compactLogBytes: 100_000, flushAfterMs: 50 },
+    ))
+
+  it('reports a transaction of one group that a later move has halved', () =>
+    withRecoveryLab(firstSeed, async (lab) => {
+      const kv = (await lab.createClient()) as Store
+      const groups = await Promise.all(keys.map((key) => lab.groupOf(key)))
+      const [moved, ...rest] = keys.filter((_, at) => groups[at] === 1) as [string, ...string[]]
+      const pair = [moved, rest.find((key) => shardOfKey(key) !== shardOfKey(moved))!]
+      const lagging = lab.holders(1)[0]!
+      lab.crash(lagging)
+      await kv.transaction(async (tx) => {
+        for (const key of pair) tx.put(key, 'new')
+      })
+      await (await lab.controller()).moveShard(shardOfKey(moved), 2)
+      const merged = await lab.merge([lagging, ...lab.holders(2)])
+      expect(pair.map((key) => merged.values.get(key))).to.deep.equal(['new', undefined])
+      expect(merged).to.deep.include({ inDoubt: [], mayHavePartialTransactions: true })
+    }))
 
   it('refuses to omit a group, and otherwise lists the prepared writes that it would have decided', () =>
     withRecoveryLab(firstSeed, async (lab) => {

@@ -41,9 +41,9 @@ async function restored(file: string, names: readonly string[]) {
 }
 
 /** Leaves the stopped nodes a and b. With two replicas, each has applied all writes. */
-async function fill(site: Site, replicas: number): Promise<string[]> {
+async function fill(site: Site, replicas: number, groups = 2): Promise<string[]> {
   await site.assignAddresses('a', 'b')
-  const bootstrap = { nodes: site.list('a', 'b'), groups: 2, replicas }
+  const bootstrap = { nodes: site.list('a', 'b'), groups, replicas }
   for (const { id, address } of bootstrap.nodes)
     site.nodes.set(
       id,
@@ -115,6 +115,39 @@ describe('recovery in place', () => {
       const { kv, cluster } = await site.open('a')
       await cluster.restore(file)
       expect((await kv.put('key', 'value')).revision).to.be.above(2 ** 50)
+    }))
+})
+
+describe('the report on transactions', () => {
+  const doubt = /^in doubt: any transaction/m
+  const transact = async (site: Site, ...ids: string[]) => {
+    const [node] = await Promise.all(ids.map((id) => site.open(id)))
+    await node!.kv.transaction((tx) => keys.map((key) => tx.put(key, 'new')), { timeoutMs: 60_000 })
+    await site.close(...ids)
+  }
+
+  it('exits with 3 in both forms if a transaction spans groups without a majority, also when it is repeated', () =>
+    withSite(async (site) => {
+      await fill(site, 2)
+      expect(await recover(site, 'a --to unused')).to.include({ code: 0 })
+      await transact(site, 'a', 'b')
+      expect(await recover(site, 'a b --to both')).to.include({ code: 0 })
+      for (const line of ['a --to one', 'a --yes', 'a --yes']) {
+        const { code, out } = await recover(site, line)
+        expect(code, line).to.equal(3)
+        expect(out, line).to.match(doubt)
+      }
+      // The node is now the majority of each group.
+      await transact(site, 'a')
+      expect(await recover(site, 'a --yes')).to.include({ code: 0 })
+    }))
+
+  it('has no doubt if there is one data group', () =>
+    withSite(async (site) => {
+      await fill(site, 2, 1)
+      await transact(site, 'a', 'b')
+      for (const line of ['a --to one', 'a --yes', 'a --yes'])
+        expect(await recover(site, line), line).to.include({ code: 0 })
     }))
 })
 

@@ -30,8 +30,10 @@ import {
 } from '../../shard/map/cluster-map.js'
 import { initialSizeOf } from '../../shard/map/group-count.js'
 import { encodeClusterMap } from '../../shard/map/map-codec.js'
+import { mayHavePartialTransactions } from './atomicity.js'
 import { ReplayedGroup } from './replayed-group.js'
-import { applyOwners, chooseOwners, shardsWith } from './shard-owners.js'
+import { hasNeverPrepared, readTraces } from './settlement.js'
+import { applyOwners, chooseOwners, type RecoveredShard, shardsWith } from './shard-owners.js'
 import { lastTermOf, type StoredReplica, type Survivor } from './survivor.js'
 
 export interface InPlaceOptions {
@@ -42,8 +44,7 @@ export interface InPlaceOptions {
   readonly acceptLostGroups: boolean
 }
 
-/** Resolves to the id of the new cluster. */
-export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions): Promise<string> {
+export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions) {
   const { directory, runtime, missing, acceptLostGroups } = options
   const { location, identity, map, replicas } = survivor
   const { nodeId } = identity
@@ -51,7 +52,8 @@ export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions
     throw lossRefusal(location, `intact replica of the groups ${missing.join(', ')}`)
   const { groups, unreadable, highestRevision } = await replayAll(survivor, runtime)
   // The shards of an unreadable group stay where the map has them.
-  const owners = chooseOwners(map, [...groups.values()]).filter(
+  const allOwners = chooseOwners(map, [...groups.values()])
+  const owners = allOwners.filter(
     ({ copy, shard }) => copy === 'latest' || !unreadable.has(assignmentOf(map, shard).group),
   )
   const lost = shardsWith('lost', owners)
@@ -60,6 +62,7 @@ export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions
   const outdated = shardsWith('outdated', owners).join(', ')
   if (outdated !== '')
     warnOnce('QUORATE_RECOVERY', `${location} has the shards ${outdated} only as they were before their last move`)
+  const mayBePartial = await judgeTransactions(survivor, allOwners, unreadable)
   const revision = revisionFloor(highestRevision, runtime)
   const isRestoring =
     map.restore?.isDone === false || [...groups.values()].some((each) => each.machine.restoration.isOpen)
@@ -84,7 +87,31 @@ export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions
   const nextMap = { ...mapOfOne(map, { id: nodeId, address, directoryId }, owners), clusterId }
   await directory.assign({ ...identity, clusterId, directoryId }, encodeClusterMap(nextMap), recreated)
   for (const replica of replicas) await rewrite(replica, groups.get(replica.record.group))
-  return clusterId
+  return { newClusterId: clusterId, mayHavePartialTransactions: mayBePartial }
+}
+
+async function judgeTransactions(
+  { identity: { nodeId }, replicas }: Survivor,
+  owners: readonly RecoveredShard[],
+  unreadable: ReadonlySet<number>,
+): Promise<boolean> {
+  const [complete, unprepared] = [new Set<number>(), new Set<number>()]
+  for (const replica of replicas) {
+    const { record, loaded, isOldCopy } = replica
+    if (record.group === metaGroup) continue
+    const { voters, votersOutgoing } = loaded.configurations.at(-1)!.configuration
+    const isAlone = [...voters, ...votersOutgoing].every((voter) => voter === memberId(nodeId, record.incarnation))
+    // A replica that an interrupted recovery has rewritten is alone too, but has not elected itself yet.
+    if (isAlone && !isOldCopy && loaded.hardState.vote !== null) complete.add(record.group)
+    const traces = await readTraces(replica).catch((error) => (isDamage(error) ? undefined : Promise.reject(error)))
+    if (traces !== undefined && hasNeverPrepared(replica, traces)) unprepared.add(record.group)
+  }
+  return mayHavePartialTransactions({
+    // An unreadable group keeps its keys, so it is not simply lost.
+    owners: owners.map((owner) => (unreadable.has(owner.group) ? { ...owner, copy: 'outdated' } : owner)),
+    isComplete: (group) => complete.has(group),
+    hasNeverPrepared: (group) => unprepared.has(group),
+  })
 }
 
 function lossRefusal(location: string, lacking: string): RefusedError {

@@ -13,13 +13,15 @@ import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import { isRestoring } from '../../engine/service/restore-gate.js'
 import { assignmentsOf, type ClusterMap, type MapShard, protocolVersionOf } from '../../shard/map/cluster-map.js'
+import { isCurrent, mayHavePartialTransactions } from './atomicity.js'
 import { chooseReplicas } from './best-replicas.js'
-import { settleTransactions } from './settlement.js'
+import { hasNeverPrepared, settleTransactions } from './settlement.js'
 import { applyOwners, chooseOwners, type RecoveredShard, shardsWith } from './shard-owners.js'
 import type { RecoveredGroup, RecoverToBackupOptions, RecoverySummary, SkippedReplica } from './summary.js'
 import type { Survivor } from './survivor.js'
 
-export interface MergeOptions extends Pick<RecoverToBackupOptions, 'acceptLostGroups' | 'onProgress'> {
+export interface MergeOptions
+  extends Pick<RecoverToBackupOptions, 'acceptLostGroups' | 'onProgress' | 'encryptionKey'> {
   readonly runtime: Runtime
   readonly signal: AbortSignal
   /** The directories that could not be opened. */
@@ -32,7 +34,7 @@ const chunkBytes = 256 * 1024
 export async function mergeSurvivors(
   survivors: readonly Survivor[],
   writable: Writable,
-  { runtime, signal, unreadable, acceptLostGroups, onProgress }: MergeOptions,
+  { runtime, signal, unreadable, acceptLostGroups, ...options }: MergeOptions,
 ): Promise<RecoverySummary> {
   const map = latestMap(survivors)
   const { clusterId, shards } = map
@@ -50,10 +52,9 @@ export async function mergeSurvivors(
   const used = replayed.filter(({ group }) => owners.some((owner) => owner.group === group))
   if (used.some((each) => isRestoring(each, map.restore))) throw new RestoreInProgressError()
   for (const each of used) await applyOwners(each, map, owners)
-  const { committed, inDoubt } = settleTransactions(chosen, owners, (shard) => {
-    const { copy, group, destination = group } = owners[shard]!
-    return copy === 'latest' && [group, destination].every((id) => sources.get(id)?.hasMajority)
-  })
+  const isComplete = (group: number) => sources.get(group)?.hasMajority === true
+  const { committed, inDoubt } = settleTransactions(chosen, owners, (shard) => isCurrent(owners[shard]!, isComplete))
+  const unprepared = chosen.filter(({ replayed, traces }) => hasNeverPrepared(replayed.replica, traces))
   // The survivors of different groups may have stopped at different times. The backup is of the latest.
   const stops = used.map(({ machine }) => machine.clocks?.wallClockMsAt(machine.timeMs))
   const knownStops = stops.filter((each) => each !== undefined)
@@ -67,13 +68,18 @@ export async function mergeSurvivors(
   })
   const source = { clusterId, shards, stoppedAtMs, openBackupParts: async () => parts }
   return {
-    ...(await writeBackup(writable, source, { signal, onProgress }, runtime)),
+    ...(await writeBackup(writable, source, { ...options, signal, timeoutMs: undefined }, runtime)),
     clusterId,
     groups: used.map(({ group }) => sources.get(group)!),
     skipped,
     lostShards: shardsWith('lost', owners),
     outdatedShards: owners.filter((owner) => isOutdated(owner, sources, map)).map(({ shard }) => shard),
     inDoubt,
+    mayHavePartialTransactions: mayHavePartialTransactions({
+      owners,
+      isComplete,
+      hasNeverPrepared: (group) => unprepared.some(({ source }) => source.group === group),
+    }),
   }
 }
 

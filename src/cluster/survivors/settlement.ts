@@ -73,7 +73,7 @@ function tracesOf(shard: number, step: Step): Trace[] {
 }
 
 /** Reads the latest steps of transactions from a replica's log, including those that its state has applied. */
-export async function readTraces(replica: StoredReplica, signal: AbortSignal): Promise<Trace[]> {
+export async function readTraces(replica: StoredReplica, signal?: AbortSignal): Promise<Trace[]> {
   const { index } = replica.loaded.base
   const traces: Trace[] = []
   /** The steps for these shards had no effect here, and were sent again to another group. */
@@ -93,6 +93,10 @@ export async function readTraces(replica: StoredReplica, signal: AbortSignal): P
   }
   return traces
 }
+
+/** Whether a replica's log is whole, and has no transaction that writes outside its home's group. */
+export const hasNeverPrepared = ({ loaded }: StoredReplica, traces: readonly Trace[]): boolean =>
+  loaded.base.index === 0 && traces.length === 0
 
 /** Returns the traces of the prepared writes and the commit records that a group's shards still hold. */
 function unfinishedIn({ group, machine }: ReplayedGroup, owners: readonly RecoveredShard[]): Trace[] {

@@ -67,6 +67,8 @@ export interface RecoverySummary extends BackupProgress {
   readonly lostShards: readonly number[]
   /** The shards that were taken from a former owner or a former member, and lack any writes since then. */
   readonly outdatedShards: readonly number[]
-  /** The transactions whose keys you should check. */
+  /** The known transactions whose keys you should check. */
   readonly inDoubt: readonly DoubtfulTransaction[]
+  /** Whether the backup may have only some writes of a transaction, even of one that is not in `inDoubt`. */
+  readonly mayHavePartialTransactions: boolean
 }

@@ -9,6 +9,7 @@ import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'
 import { archiveProblems } from '../../../src/status/archive.js'
 import { toMetrics } from '../../../src/status/metrics.js'
+import { totals } from '../../../src/status/page-usage.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
@@ -54,6 +55,12 @@ describe('the archive of a cluster', () => {
     const first = await contentOf(node.kv)
     await using client = await cluster.openClient()
     expect((await client.clusterStatus()).archive).to.include({ to: site.to, error: null, lastGap: null })
+    const lastBackup = async (atMs: number | null) => {
+      const status = { ...(await client.clusterStatus()), archive: { ...statusOf(node), lastPointAtMs: at } }
+      return /last backup<\/dt><dd>(.*?)</.exec(totals(status, atMs, at + 5000).text)![1]
+    }
+    for (const atMs of [null, at - 60_000]) expect(await lastBackup(atMs)).to.equal('5 s ago')
+    expect(await lastBackup(at + 2000)).to.equal('3 s ago')
     expect(toMetrics(node.status())).to.match(/^quorate_archive_age_seconds \d/m)
     expect(archiveProblems({ ...statusOf(node), ageMs: 120_001 }).join()).to.match(/no restore point since/)
     await node.kv.put('a', '2')

@@ -91,11 +91,11 @@ export class RecoveryLab extends ShardLab {
   }
 
   /** Crashes all servers, and recovers one in place. */
-  async recover(server: number, acceptLostGroups = true): Promise<void> {
+  async recover(server: number, acceptLostGroups = true) {
     this.crashAll()
     const { location, disk } = this.servers[server]!.node
     const runtime = this.#operator()
-    await recoverFromQuorumLoss({ location, openDatabase: disk.opener(runtime), runtime, acceptLostGroups })
+    return recoverFromQuorumLoss({ location, openDatabase: disk.opener(runtime), runtime, acceptLostGroups })
   }
 
   async reopen(server: number) {
