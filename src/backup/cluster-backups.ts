@@ -66,7 +66,7 @@ export class ClusterBackups {
     const leaders = new Leaders(this.#options)
     let settleUntilMs: number | undefined
     const target = {
-      backupId: router.restore?.isDone ? undefined : router.restore?.backupId,
+      backupId: () => (router.restore?.isDone ? undefined : router.restore?.backupId),
       keepsGuards: () => router.protocolVersion >= guardProtocolVersion,
       shardsByGroup: async (signal: AbortSignal) => {
         // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.

@@ -46,7 +46,7 @@ const loadArchive = onDemand(() => import('./archive/restore-point.js'))
 const loadEncryption = onDemand(() => import('./encrypted-backup.js'))
 
 /** An object with `to` is included, so that passing the option `archive` gets an error that names `from`. */
-const isSource = (input: RestoreInput): input is RestoreSource =>
+export const isSource = (input: RestoreInput): input is RestoreSource =>
   typeof input === 'object' && input !== null && !(Symbol.asyncIterator in input) && ('from' in input || 'to' in input)
 
 export class BackupReader {
@@ -54,18 +54,23 @@ export class BackupReader {
   bytes = 0
   /** The id of the key, if the input is an encrypted backup. */
   keyId: string | undefined
-  /** The time of the restore point, if the input is an archive. */
-  pointAtMs: number | undefined
+  /** The restore point, if the input is an archive. */
+  point: { readonly pointAtMs: number; readonly timelines: readonly string[] } | undefined
   readonly #input: RestoreInput
-  readonly #backupId: string | undefined
+  readonly #backupId: (() => string | undefined) | undefined
   readonly #encryption: EncryptionOptions
   readonly #signal: AbortSignal
   readonly #streams: unknown[] = []
   #file: FileHandle | undefined
   #spool: Spool | undefined
 
-  /** `backupId` is that of a restore that has begun, and selects its point of an archive. */
-  constructor(input: RestoreInput, signal: AbortSignal, options: EncryptionOptions = {}, backupId?: string) {
+  /** `backupId` returns that of a restore that has begun, and selects its point of an archive. */
+  constructor(
+    input: RestoreInput,
+    signal: AbortSignal,
+    options: EncryptionOptions = {},
+    backupId?: () => string | undefined,
+  ) {
     this.#input = isSource(input) ? takeOptions(backupShapes.restoreSource, input) : input
     const { encryptionKey } = options.encryptionKey === undefined && isSource(this.#input) ? this.#input : options
     this.#encryption = encryptionKey === undefined ? {} : { encryptionKey }
@@ -113,8 +118,8 @@ export class BackupReader {
       ? await (await loadArchive()).downloadBackup(source, this.#signal)
       : await this.#openPath(from)
     if (backup === undefined) {
-      const { atMs, chunks } = await (await loadArchive()).openRestorePoint(source, this.#signal, this.#backupId)
-      this.pointAtMs = atMs
+      const { point, chunks } = await (await loadArchive()).openRestorePoint(source, this.#signal, this.#backupId?.())
+      this.point = point
       return chunks
     }
     const ignored = (['at', 'cluster'] as const).find((name) => source[name] !== undefined)
@@ -193,7 +198,7 @@ export class BackupReader {
       const [isEncrypted, all] = await startsWith(encryptedStart, this.#counted(uncompressed(chunks)))
       const clear = isEncrypted ? (await loadEncryption()).decrypted(all, keys, (id) => (this.keyId = id)) : all
       // An archive has authenticated its objects already.
-      const isForgeable = keys.length > 0 && !isEncrypted && this.pointAtMs === undefined
+      const isForgeable = keys.length > 0 && !isEncrypted && this.point === undefined
       for await (const block of readBackup(clear)) {
         // This waits for the first block, so that a file which is no backup at all is reported as such.
         if (isForgeable) throw (await loadEncryption()).refuseClear(keys)

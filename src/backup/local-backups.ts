@@ -10,9 +10,8 @@ import type { Writable } from 'node:stream'
 import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
-import { CorruptionError, UnavailableError } from '../base/errors.js'
+import { CorruptionError, RefusedError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { warnOnce } from '../base/warn-once.js'
 import { explainCorruption } from '../engine/local/corruption.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { checkSpace } from '../engine/service/space-gate.js'
@@ -33,9 +32,9 @@ import {
   writeBackup,
 } from './backup.js'
 import { GroupBackup } from './group-backup.js'
-import type { RestoreInput } from './input.js'
-import { type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
-import { withRestoreFrom } from './restore-from.js'
+import { isSource, type RestoreInput } from './input.js'
+import { identifyBackup, type RestoreOptions, type RestoreSummary, restoreBackup } from './restore.js'
+import { checkSameRestore, encodeSetting, noSetting, toSource, withRestoreFrom } from './restore-from.js'
 
 const chunkBytes = 256 * 1024
 
@@ -47,7 +46,7 @@ export function backupLocal(
   key?: StoreEncryption['key'],
 ): Promise<BackupProgress> {
   const { id: clusterId, shards } = engine.identity
-  const encryption = { key, readRecord: async () => engine.readArchiveRecord() }
+  const encryption = { key, readRecord: async () => engine.readRecord('archive') }
   return writeBackup(
     writable,
     { clusterId, shards, encryption, openBackupParts: () => openLocalBackupParts(engine, runtime) },
@@ -99,15 +98,23 @@ async function openLocalBackupParts(engine: LocalEngine, runtime: Runtime): Prom
   ]
 }
 
-export function restoreLocal(
+export async function restoreLocal(
   engine: LocalEngine,
   input: RestoreInput,
   options: RestoreOptions,
   runtime: Runtime,
 ): Promise<RestoreSummary> {
   const replica = engine.replica(localGroup)!
+  const { restoration } = replica.machine
+  const source = typeof input === 'string' || isSource(input) ? toSource(input) : undefined
+  const setting = () =>
+    source ? encodeSetting({ ...source, keepExpired: options.keepExpired ?? source.keepExpired }) : noSetting
+  const isRecorded = () => setting().equals(engine.readRecord('restore') ?? Buffer.alloc(0))
   const target = {
-    backupId: replica.machine.restoration.backupId,
+    // It is asked after the source has been checked.
+    backupId: () =>
+      restoration.isOpen && (isRecorded() || !engine.readRecord('restore')) ? restoration.backupId : undefined,
+    onAccepted: () => engine.writeRecord('restore', setting()),
     keepsGuards: () => true,
     shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
     propose: async (group: number, entry: Uint8Array) => {
@@ -125,20 +132,28 @@ export function restoreLocal(
   return restoreBackup(input, target, options, runtime)
 }
 
-/** Restores the backup of `restoreFrom`, unless the store has been restored already. */
+/** Restores the backup of `restoreFrom`, unless the store has been restored from it already. */
 export async function restoreLocalOnce(
   engine: LocalEngine,
   source: string | RestoreSource,
   runtime: Runtime,
 ): Promise<RestoreSummary | undefined> {
-  if (!engine.replica(localGroup)!.machine.restoration.isDone)
-    return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
-  if (typeof source === 'object' && source.at !== undefined)
-    warnOnce(
-      'QUORATE_ARCHIVE',
-      `\`restoreFrom.at\` has no effect, because ${engine.location} has been restored already: remove the option, or use a new directory`,
-    )
+  const { isDone, backupId } = engine.replica(localGroup)!.machine.restoration
+  if (!isDone) return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
+  const directory = { location: engine.location, backupId: backupId!, setting: engine.readRecord('restore') }
+  const changed = await checkSameRestore(source, directory, identifyBackup)
+  // On a full disk this write would keep the store from opening.
+  if (changed !== undefined) engine.writeRecord('restore', changed).catch(() => {})
   return undefined
+}
+
+/** Throws RefusedError `NO_DATA` if the directory was created for a restore that has not ended. */
+export function checkNoRestoreAwaited(engine: LocalEngine): void {
+  if (!engine.identity.awaitsRestore || engine.replica(localGroup)!.machine.restoration.isDone) return
+  throw new RefusedError(
+    'NO_DATA',
+    `${engine.location} is no store yet, because the restore into it has not ended. Repeat the restore, or delete the directory to begin with an empty store`,
+  )
 }
 
 function allShards({ identity }: LocalEngine): number[] {

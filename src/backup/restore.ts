@@ -49,6 +49,8 @@ export interface BackupSummary extends BackupProgress {
   readonly clusterId: string
   /** For an archive, the time of the restore point, in milliseconds since the Unix epoch. */
   readonly pointAtMs?: number
+  /** For an archive, the line of timelines that was chosen, oldest first. The last one has the restore point. */
+  readonly timelines?: readonly string[]
   /**
    * When the backup was taken, in milliseconds since the Unix epoch. A restore counts the time since then against the
    * TTLs. Absent for a backup file that does not record it, whose keys get the TTLs that remained when it was taken.
@@ -76,8 +78,10 @@ export interface RestoreSummary extends BackupSummary {
 
 /** A store into which a backup can be restored. */
 export interface RestoreTarget {
-  /** The id of the backup that the store waits for, in hexadecimal, if that is known. */
-  readonly backupId?: string | undefined
+  /** Returns the id of the backup that the store waits for, in hexadecimal, if that is known. */
+  readonly backupId?: () => string | undefined
+  /** Called when all groups have accepted the backup, before they get its keys. */
+  onAccepted?(): Promise<void>
   /** Whether the store's protocol version has index guards. If not, it sets them when it is upgraded. */
   keepsGuards(): boolean
   /** Resolves to all shards, keyed by the group that currently owns them. */
@@ -198,13 +202,13 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     else if (block.kind === 'end') end = block.end
     else hasTtls ||= block.entries.some(({ expiry }) => typeof expiry === 'number')
   }
-  const { bytes, pointAtMs, keyId } = reader
+  const { bytes, point, keyId } = reader
   const summary = {
     clusterId: head!.clusterId,
     entries: end!.entries,
     bytes,
     ...(keyId !== undefined && { keyId }),
-    ...(pointAtMs !== undefined && { pointAtMs }),
+    ...point,
     ...(head!.takenAtMs !== undefined && { takenAtMs: head!.takenAtMs }),
   }
   return { head: head!, end: end!, summary, hasTtls }
@@ -299,6 +303,7 @@ class RestoreLoader {
       )
     }
     for (const [group, shards] of this.#shardsByGroup) for (const shard of shards) this.#groups.set(shard, group)
+    await this.#target.onAccepted?.()
     // A group ignores cancellations after its first `put`. Without this empty one, a repeated restore that fails early
     // would reopen the groups that have no keys yet, and a write to one of them would make the restore impossible.
     if (!this.#isLoaded) await Promise.all([...this.#shardsByGroup.keys()].map((group) => this.#load(group, [])))

@@ -37,10 +37,10 @@ export interface RestoreSource extends ArchiveAccess {
   readonly from: string
   /**
    * Selects the last restore point up to this time: a Date, milliseconds since the Unix epoch, or a string with a time
-   * zone, such as `2026-12-31T09:41:00Z`. Default: the latest point.
+   * zone, such as `2026-12-31T09:41:00Z`. A time in a gap is refused. Default: the latest point.
    */
   readonly at?: Date | number | string | undefined
-  /** The id of the archived cluster, or the name of one of its timelines. It is required where two overlap in time. */
+  /** The id of the archived cluster, or the name of one of its timelines. It is required unless all form one line. */
   readonly cluster?: string | undefined
   /** Restores the keys that have expired since the backup was taken. See `RestoreOptions`. Default: false. */
   readonly keepExpired?: boolean | undefined
@@ -77,8 +77,10 @@ export interface ArchiveStatus {
   readonly error: string | null
   /** The options in which this member differs from the archiver, and which would change if it took over. */
   readonly differingOptions: readonly string[]
-  /** The last gap, from the point before it to the point after it, which is null until a new base is complete. */
+  /** The last time that cannot be restored. It ends with a point, and `toMs` is null until a new base is complete. */
   readonly lastGap: { readonly fromMs: number; readonly toMs: number | null } | null
+  /** Present after `close`, if it could not store a last restore point: why not. */
+  readonly closeError?: string
 }
 
 /** A period with intact restore points, and without a gap. */
@@ -97,7 +99,9 @@ export interface TimelineReport {
   readonly timeline: string
   /** The id of the cluster or local store. */
   readonly clusterId: string
-  /** The times that can be restored, oldest first. */
+  /** The restore point from which the timeline began. Absent if that is not among the verified timelines. */
+  readonly parent?: { readonly timeline: string; readonly atMs: number }
+  /** The times that can be restored, in the order in which they were archived. */
   readonly periods: readonly RestorablePeriod[]
   /** The size of the intact objects. */
   readonly bytes: number

@@ -85,13 +85,16 @@ export async function openExistingLocal(
   return openLocalDirectory({ ...options, location })
 }
 
-/** Opens or creates the local store of `--local`. `QUORATE_LONG_DOWNTIME` applies as it does to `open`. */
-export async function openLocalDirectory(options: LocalOptions): Promise<LocalStore> {
-  const [{ openLocal }, { SettingReader }] = await Promise.all([
+/**
+ * Opens or creates the local store of `--local`. `QUORATE_LONG_DOWNTIME` applies as it does to `open`. With
+ * `isRestoring`, a new directory is no store until a restore has filled it.
+ */
+export async function openLocalDirectory(options: LocalOptions, isRestoring = false): Promise<LocalStore> {
+  const [{ openLocalWith }, { SettingReader }] = await Promise.all([
     import('../node/local.js'),
     import('../environment/setting-reader.js'),
   ])
-  return openLocal({ ...options, longDowntime: new SettingReader({}, process.env).longDowntime })
+  return openLocalWith({ ...options, longDowntime: new SettingReader({}, process.env).longDowntime }, isRestoring)
 }
 
 /** Checks that exactly one of `--seeds` and `--local` was given. `QUORATE_SEEDS` counts only if neither was. */

@@ -1,12 +1,14 @@
 /**
  * The commands `restore` and `verify`, for backups and archives.
  *
- * Invariant: a restore that fails or is interrupted removes a local store that it has created.
+ * Invariant: a restore that fails or is interrupted removes a local store that it has created. One that is killed leaves
+ * a directory that opens only for another restore.
  */
 
 import { readdir, rm, rmdir, stat } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
 import type { BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
+import { describePoint } from '../backup/restore-from.js'
 import type { RestoreSource } from '../base/archive-types.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
@@ -25,11 +27,10 @@ import { countOf } from './terminal.js'
 
 const archiveOptions = {
   at: 'of an archive, use the last restore point up to this time, such as 2026-12-31T09:41:00Z',
-  cluster: 'the id of the cluster, or the name of its timeline, if several wrote to the archive',
+  cluster: 'the id of the cluster, or the name of its timeline, if the archive has several histories',
 }
 
-const describeOrigin = ({ clusterId, pointAtMs }: BackupSummary) =>
-  `from cluster ${clusterId}${pointAtMs === undefined ? '' : ` as of ${formatDateMs(pointAtMs)}`}`
+const describeOrigin = (summary: BackupSummary) => `from cluster ${summary.clusterId}${describePoint(summary)}`
 
 const describeExpired = ({ expired, takenAtMs }: RestoreSummary) =>
   expired === 0
@@ -88,7 +89,7 @@ async function restoreLocal(location: string, input: RestoreInput, options: Rest
     .then(({ createPrivateDirectory }) => createPrivateDirectory(location))
     .catch(() => undefined)
   const before = await readdir(location).catch(() => undefined)
-  const store = await openLocalDirectory({ location })
+  const store = await openLocalDirectory({ location }, true)
   try {
     return await store.restore(input, options).finally(() => store.close())
   } catch (error) {
@@ -131,8 +132,9 @@ async function mayBeArchive(source: RestoreSource): Promise<boolean> {
 async function verifyAll({ from, ...options }: RestoreSource, print: Output['out']): Promise<string> {
   const { verifyArchive } = await import('../backup/archive/verify.js')
   const reports = await verifyArchive(from, options)
-  for (const { timeline, clusterId, periods, bytes, problems } of reports) {
+  for (const { timeline, clusterId, parent, periods, bytes, problems } of reports) {
     await print(`cluster ${clusterId}, timeline ${timeline}: ${bytes} bytes`)
+    if (parent) await print(`  began from ${parent.timeline} as of ${formatDateMs(parent.atMs)}`)
     for (const { fromMs, toMs, points } of periods)
       await print(`  restorable from ${formatDateMs(fromMs)} to ${formatDateMs(toMs)}: ${countOf(points, 'point')}`)
     for (const problem of problems) await print(`  problem: ${printable(withFlags(problem, archiveOptions))}`)

@@ -9,7 +9,7 @@
 
 import { resolve } from 'node:path'
 import { maxStallMs } from '../base/disk-wait.js'
-import { QuorateError } from '../base/errors.js'
+import { QuorateError, UnavailableError } from '../base/errors.js'
 import { oneLine } from '../base/printable.js'
 import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
@@ -97,6 +97,11 @@ async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
     report(error.message)
   }
   await node.close()
+  const { closeError } = node.status().archive ?? {}
+  if (closeError !== undefined)
+    throw new UnavailableError(
+      `The node has stopped, but its latest writes may be missing from the archive: ${closeError}`,
+    )
   report('stopped')
 }
 

@@ -1,6 +1,7 @@
 /** Connects an archiver to a member or a local store. Its code is loaded only with the option `archive`. */
 
 import type { ArchivedStore, ArchiverFactory, RecordSlot } from '../backup/archive/archiver.js'
+import type { Observation } from '../backup/archive/sampler.js'
 import type { StoreEncryption } from '../backup/backup.js'
 import type { ArchiveOptions } from '../base/archive-types.js'
 import type { ReportNotice } from '../base/notice-fields.js'
@@ -25,7 +26,7 @@ export const encryptionOf = (client: KvClient, archive: ArchiveOptions | undefin
   readRecord: async (signal) => (await client.readMeta(recordKey, { signal, consistency: 'stale' }))?.value,
 })
 
-/** A member keeps the archive record in the meta group. It closes sooner, because the others go on archiving. */
+/** A member keeps the archive record in the meta group. */
 export function archivedMember({ nodeId, router, onNotice }: MemberContext, client: KvClient): ArchivedStore {
   const slot: RecordSlot = {
     read: (signal) => client.readMeta(recordKey, { signal, timeoutMs: recordTimeoutMs }),
@@ -33,17 +34,23 @@ export function archivedMember({ nodeId, router, onNotice }: MemberContext, clie
       client.writeMeta(recordKey, value, { ifVersion, signal, timeoutMs: recordTimeoutMs }),
   }
   const clusterId = () => router.map.clusterId
-  return { nodeId, context: client.requestContext, slot, clusterId, closeTimeoutMs: 3000, onNotice }
+  const isAlone = () => router.map.nodes.length === 1
+  return { nodeId, context: client.requestContext, slot, clusterId, isAlone, onNotice }
 }
 
 /** A local store has no status, so it also reports through process warnings. */
-export function archivedLocalStore(engine: LocalEngine, client: KvClient, onNotice: ReportNotice): ArchivedStore {
-  let stored = engine.readArchiveRecord()
+export function archivedLocalStore(
+  engine: LocalEngine,
+  opened: Observation,
+  client: KvClient,
+  onNotice: ReportNotice,
+): ArchivedStore {
+  let stored = engine.readRecord('archive')
   // There is one writer, so neither versions nor heartbeats need to reach the disk.
   const slot: RecordSlot = {
     read: async () => stored && { value: stored, version: 1 },
     write: async (value) => {
-      if (stored === undefined || Buffer.compare(stored, value) !== 0) await engine.writeArchiveRecord(value)
+      if (stored === undefined || Buffer.compare(stored, value) !== 0) await engine.writeRecord('archive', value)
       stored = value
       return { version: 1 }
     },
@@ -54,7 +61,8 @@ export function archivedLocalStore(engine: LocalEngine, client: KvClient, onNoti
     slot,
     clusterId: () => engine.identity.id,
     location: realPathOf(engine.location),
-    closeTimeoutMs: 10_000,
+    opened,
+    isAlone: () => true,
     onNotice: (level, text, fields) => {
       onNotice(level, text, fields)
       if (level !== 'info') process.emitWarning(`quorate: ${oneLine(text)}`, { code: 'QUORATE_ARCHIVE' })

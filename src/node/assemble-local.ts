@@ -4,6 +4,7 @@
  */
 
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
+import type { Observation } from '../backup/archive/sampler.js'
 import type { StoreEncryption } from '../backup/backup.js'
 import { CorruptionError } from '../base/errors.js'
 import { failureFields } from '../base/notice-fields.js'
@@ -57,7 +58,11 @@ export interface LocalParts {
 }
 
 /** Opens the data directory. Rejects as documented for `openLocal`. */
-export function openLocalEngine(options: LocalOptions, onFailure: (error: unknown) => void): Promise<LocalEngine> {
+export function openLocalEngine(
+  options: LocalOptions,
+  awaitsRestore: boolean,
+  onFailure: (error: unknown) => void,
+): Promise<LocalEngine> {
   const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade, diskReserve } = options
   const tuning = withDefaults(defaultTuning, options.tuning)
   const { cacheBytes = tuning.cacheBytes, recordCacheBytes = tuning.recordCacheBytes } = options
@@ -68,6 +73,7 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
     openDatabase,
     runtime,
     shards,
+    awaitsRestore,
     cacheBytes,
     recordCacheBytes,
     historyBytes: options.tuning?.historyBytes,
@@ -104,7 +110,7 @@ export function assembleLocal(
   options: LocalOptions,
   engine: LocalEngine,
   downtime: DowntimeService | undefined,
-  createArchiver?: ArchiverFactory,
+  archiving?: { readonly create: ArchiverFactory; readonly opened: Observation },
 ): LocalParts {
   const { runtime = systemRuntime } = options
   const router = new Router(localMap(engine.identity))
@@ -152,7 +158,7 @@ export function assembleLocal(
   const peers = () => [{ id: nodeId, address: nodeId }]
   const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
   // Its own client keeps it out of the queue of the application's calls.
-  const archiver = createArchiver?.(archivedLocalStore(engine, createClient(), notices.report))
+  const archiver = archiving?.create(archivedLocalStore(engine, archiving.opened, createClient(), notices.report))
   archiver?.start()
   const releaseProcess = keepAlive(runtime)
   const stopServing = (cause?: unknown) => {

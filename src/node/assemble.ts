@@ -67,7 +67,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   }
   const clusterStatus: NodeParts['clusterStatus'] = (wait) =>
     statusOfCluster({ ...base, own: () => monitor.status() }, wait)
-  const shutdown = new Shutdown(client, () => node.close())
+  const shutdown = new Shutdown(client, () => node.close().then(() => node.status().archive))
   const node: Node = new Node({ ...base, locks, runner, cluster, health, monitor, clusterStatus, shutdown })
   return node
 }

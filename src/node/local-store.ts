@@ -14,7 +14,7 @@
 import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
-import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
+import { backupLocal, checkNoRestoreAwaited, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
@@ -49,8 +49,14 @@ export interface LocalEvents {
   failure: [unknown]
 }
 
-/** Implements `openLocal`, which has checked the names and types of the options. */
-export async function openLocalStore(options: LocalOptions, { countsDowntime = true } = {}): Promise<LocalStore> {
+/**
+ * Implements `openLocal`, which has checked the names and types of the options. `isRestoring` says that a restore
+ * follows, without which a new directory will not open again.
+ */
+export async function openLocalStore(
+  options: LocalOptions,
+  { countsDowntime = true, isRestoring = false } = {},
+): Promise<LocalStore> {
   checkPermissionModel('local', options)
   checkLocalValues(options)
   const createArchiver = options.archive && (await prepareArchiver(options.archive))
@@ -60,19 +66,25 @@ export async function openLocalStore(options: LocalOptions, { countsDowntime = t
     if (store === null) earlyFailure ??= error
     else store.fail(error)
   }
-  const engine = await whenFree(options, () => openLocalEngine(options, onFailure))
+  const engine = await whenFree(options, () => openLocalEngine(options, isRestoring, onFailure))
   let downtime: DowntimeService | undefined
   try {
+    if (!isRestoring) checkNoRestoreAwaited(engine)
+    const { restoreFrom, runtime = systemRuntime } = options
+    // The keys that expire below need no point of their own, because a restore of the last one omits them too.
+    const { revisions } = engine
     // This comes first, because the TTLs that a restore writes must not be charged with earlier downtime.
     if (countsDowntime) downtime = await countDowntime(options, engine)
     else for (const replica of engine.replicas) replica.resume()
-    const { restoreFrom, runtime = systemRuntime } = options
     const restored = restoreFrom === undefined ? undefined : await restoreLocalOnce(engine, restoreFrom, runtime)
-    store = new LocalStore(assembleLocal(options, engine, downtime, createArchiver), restored)
+    const opened = { revisions: restored ? engine.revisions : revisions, atMs: Math.floor(runtime.wallClockMs()) }
+    const parts = assembleLocal(options, engine, downtime, createArchiver && { create: createArchiver, opened })
+    store = new LocalStore(parts, restored)
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
     await clearEarlierLocks(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
     if (engine.identity.lacksGuards) await guardEarlierIndexes(store, engine).catch(() => {})
+    await parts.archiver?.catchUp()
     return store
   } catch (error) {
     downtime?.close()
@@ -108,7 +120,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     super()
     this.restored = restored
     this.#parts = parts
-    this.#shutdown = new Shutdown(parts.kv, () => this.close())
+    this.#shutdown = new Shutdown(parts.kv, () => this.close().then(() => this.archive))
     this.kv = parts.kv
     this.locks = parts.locks
   }
@@ -238,7 +250,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
 
   /**
    * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
-   * same promise. With `archive`, it first waits up to 10 seconds for a last restore point.
+   * same promise. With `archive`, it first waits up to 10 seconds for a last restore point, and `archive.closeError` says if there is none.
    *
    * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays
    * locked, and the process cannot exit, until the disk responds.

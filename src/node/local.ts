@@ -21,7 +21,8 @@ const loadStore = onDemand(() => import('./local-store.js'))
  * @throws InvalidArgumentError if an option is invalid.
  * @throws RefusedError `FOLDER_IN_USE` if the data directory is already open, or `WRONG_FOLDER` if it belongs to a
  * cluster node or has a different number of shards; `LONG_DOWNTIME` if the store was closed for more than 30 days, in
- * which keys would expire, and `longDowntime` is not set.
+ * which keys would expire, and `longDowntime` is not set; `NO_DATA` if a restore into the directory has not ended, or
+ * `NOT_EMPTY` if the directory has other data than `restoreFrom` selects.
  * @throws CorruptionError if the data directory is corrupt. `salvageLocal` saves what is still readable.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @example
@@ -31,9 +32,15 @@ const loadStore = onDemand(() => import('./local-store.js'))
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   checkSurplus('openLocal', 1, arguments)
+  return await openLocalWith(rawOptions, false)
+}
+
+/** @internal `isRestoring` says that the caller will restore into the store. */
+export async function openLocalWith(rawOptions: LocalOptions, isRestoring: boolean): Promise<LocalStore> {
   const { signal, timeoutMs, ...options } = withAbsoluteArchive(
     withAbsoluteLocation(takeOptions(nodeShapes.local, rawOptions)),
   )
-  const open = async () => (await loadStore()).openLocalStore(options)
+  const open = async () =>
+    (await loadStore()).openLocalStore(options, { isRestoring: isRestoring || options.restoreFrom !== undefined })
   return detached(() => openWithin({ signal, timeoutMs, runtime: options.runtime }, open)).catch(rethrowToCaller)
 }

@@ -8,6 +8,7 @@
  */
 
 import type { Server } from 'node:http'
+import type { ArchiveStatus } from '../base/archive-types.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
@@ -36,8 +37,10 @@ export interface ShutdownOptions {
 
 /** The result of `shutdown`. */
 export interface ShutdownResult {
-  /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time. */
+  /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time, and the archive has their writes. */
   readonly finished: boolean
+  /** Present if the store has an archive, and could not store a last restore point: why not. */
+  readonly archiveError?: string
 }
 
 const defaultTimeoutMs = 20_000
@@ -50,11 +53,12 @@ const abortGraceMs = 250
 /** @internal */
 export class Shutdown {
   readonly #client: KvClient
-  readonly #close: () => Promise<void>
+  readonly #close: () => Promise<ArchiveStatus | undefined>
   #server: Server | undefined
   #running: Promise<ShutdownResult> | undefined
 
-  constructor(client: KvClient, close: () => Promise<void>) {
+  /** `close` resolves to the final state of the archive. */
+  constructor(client: KvClient, close: () => Promise<ArchiveStatus | undefined>) {
     this.#client = client
     this.#close = close
   }
@@ -72,8 +76,16 @@ export class Shutdown {
     if (this.#running !== undefined && (options.server ?? this.#server) !== this.#server)
       throw new InvalidArgumentError('The shutdown has begun without this `server`: close other servers before it')
     this.#server ??= options.server
-    this.#running ??= this.#finishWork(options).finally(this.#close)
+    this.#running ??= this.#finishAndClose(options)
     return this.#running
+  }
+
+  async #finishAndClose(options: ShutdownOptions): Promise<ShutdownResult> {
+    let archiveError: string | undefined
+    const result = await this.#finishWork(options).finally(async () => {
+      archiveError = (await this.#close())?.closeError
+    })
+    return archiveError === undefined ? result : { finished: false, archiveError }
   }
 
   async #finishWork(options: ShutdownOptions): Promise<ShutdownResult> {

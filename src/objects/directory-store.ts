@@ -58,10 +58,6 @@ export class DirectoryStore implements ObjectStore {
     })
   }
 
-  requireExisting(): void {
-    this.#mustExist = true
-  }
-
   #run<Result>(name: string, signal: AbortSignal, operation: (path: string) => Promise<Result>): Promise<Result> {
     const perform = async () => {
       this.#isBlocked = true
@@ -90,7 +86,7 @@ export class DirectoryStore implements ObjectStore {
 
 async function checkExists(directory: string): Promise<void> {
   if ((await stat(directory).catch(ignoreAbsence)) === undefined)
-    throw new Error('it has disappeared (ENOENT). Mount its volume, or create the directory to start a new archive')
+    throw new Error('it has disappeared (ENOENT). Mount its volume, or create the directory again')
 }
 
 async function writeAtomically(path: string, content: Uint8Array): Promise<void> {

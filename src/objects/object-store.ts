@@ -12,6 +12,4 @@ export interface ObjectStore {
   list(directory: string, signal: AbortSignal): Promise<string[]>
   /** Succeeds also if there is no such object. */
   delete(name: string, signal: AbortSignal): Promise<void>
-  /** Declares that the location has been written to. If it is missing, calls then fail instead of creating it. */
-  requireExisting?(): void
 }

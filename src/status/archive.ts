@@ -18,7 +18,8 @@ export function archiveWarnings(archive: ArchiveStatus | undefined): string[] {
   if (archive === undefined || archive.ageMs > maxAgeMs) return []
   const { to, error, lastGap, lastPointAtMs } = archive
   const warnings = error === null ? [] : [`archiving to ${to} fails: ${error}`]
-  if (lastGap === null || (lastGap.toMs !== null && lastPointAtMs! - lastGap.toMs > gapWarningMs)) return warnings
+  if (lastGap === null || (lastGap.toMs !== null && Math.abs(lastPointAtMs! - lastGap.toMs) > gapWarningMs))
+    return warnings
   const end = lastGap.toMs === null ? 'a new base copy is complete' : formatDateMs(lastGap.toMs)
   return [...warnings, `the archive has a gap from ${formatDateMs(lastGap.fromMs)} until ${end}`]
 }

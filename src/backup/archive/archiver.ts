@@ -11,12 +11,13 @@ import { ConditionFailedError, messageOf } from '../../base/errors.js'
 import { failureFields, type ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import { Waiters, waitAtMost } from '../../base/waiting.js'
+import { createDeferred, Waiters, waitAtMost } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { openObjectStore } from '../../objects/open.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
 import { Envelope, formatAt } from './envelope.js'
-import { newProgress } from './progress.js'
+import { newProgress, revisionsOfLastPoint } from './progress.js'
+import type { Observation } from './sampler.js'
 import { defaultIntervalMs, defaultRetentionMs, keysOf } from './settings.js'
 import { type ArchiveRecord, heartbeatMs, Tenure } from './tenure.js'
 
@@ -35,8 +36,10 @@ export interface ArchivedStore {
   readonly clusterId: () => string
   /** Distinguishes a local store from its copies, which have the same id. */
   readonly location?: string
-  /** How long closing may wait for a last point. */
-  readonly closeTimeoutMs: number
+  /** A local store as it was opened. */
+  readonly opened?: Observation
+  /** Whether no other member can go on archiving. */
+  readonly isAlone: () => boolean
   readonly onNotice: ReportNotice
 }
 
@@ -44,6 +47,9 @@ export type ArchiverFactory = (archived: ArchivedStore) => Archiver
 
 const pollMs = 500
 const closingPollMs = 20
+/** How long closing waits for a last point. It is shorter if other members go on archiving. */
+const closeTimeoutsMs = { alone: 10_000, withOthers: 3000 }
+const catchUpTimeoutMs = 5000
 const silentAfterMs = 2.5 * heartbeatMs
 /** After this long, a member that reaches the destination replaces one that does not. */
 const stuckAfterMs = 10_000
@@ -68,7 +74,10 @@ export class Archiver {
   readonly #openedAtMs: number
   readonly #closed = sharedController()
   readonly #waiters = new Waiters()
+  readonly #caughtUp = createDeferred()
   #record: ArchiveRecord | undefined
+  /** The record of the store from which this one was recovered or copied. */
+  #inherited: ArchiveRecord | undefined
   #version = 0
   /** When the record was last seen to change, and when its owner was last seen to be new or to work. */
   #changedAtMs = 0
@@ -80,6 +89,9 @@ export class Archiver {
   #tenure: Tenure | undefined
   #running: Promise<boolean> | undefined
   #closingSinceMs: number | undefined
+  /** The last segment that was known when closing began. */
+  #closingAfter: number | undefined
+  #closeError: string | undefined
 
   constructor(options: ArchiveOptions, store: ObjectStore, archived: ArchivedStore) {
     const { intervalMs = defaultIntervalMs, retentionMs = defaultRetentionMs } = options
@@ -98,6 +110,14 @@ export class Archiver {
 
   wake(): void {}
 
+  /**
+   * Resolves once the writes of earlier runs are archived, an attempt has failed, or five seconds have passed. Without
+   * this wait, a script that exits soon after opening would never archive anything.
+   */
+  async catchUp(): Promise<void> {
+    await waitAtMost(this.#runtime, catchUpTimeoutMs, this.#caughtUp.promise)
+  }
+
   status(): ArchiveStatus {
     const { to = this.#store.location, archiver = null, error = null, progress } = this.#record ?? {}
     const sinceMs = progress?.lastPoint?.startedAtMs ?? progress?.sinceMs ?? this.#openedAtMs
@@ -106,11 +126,12 @@ export class Archiver {
       isEncrypted: (progress ?? this.#envelope).keyId !== '',
       archiver,
       lastPointAtMs: progress?.lastPoint?.atMs ?? null,
-      ageMs: Math.max(Math.ceil(this.#runtime.wallClockMs() - sinceMs), 0),
+      ageMs: Math.ceil(Math.abs(this.#runtime.wallClockMs() - sinceMs)),
       isCopyingBase: progress !== undefined && (progress.base === null || progress.copy !== null),
       error: this.#error ?? error,
       differingOptions: this.#record === undefined ? [] : this.#differencesFrom(this.#record),
       lastGap: progress?.lastGap ?? null,
+      ...(this.#closeError !== undefined && { closeError: this.#closeError }),
     }
   }
 
@@ -128,19 +149,23 @@ export class Archiver {
    */
   async finish(): Promise<void> {
     this.#closingSinceMs = this.#runtime.wallClockMs()
+    this.#closingAfter = this.#record?.progress.sequence
     this.#tenure?.finish()
     this.#waiters.wakeAll()
-    const result = this.#running && (await waitAtMost(this.#runtime, this.#archived.closeTimeoutMs, this.#running))
+    const isAlone = this.#archived.isAlone()
+    const timeoutMs = isAlone ? closeTimeoutsMs.alone : closeTimeoutsMs.withOthers
+    const isStored = this.#running === undefined || (await waitAtMost(this.#runtime, timeoutMs, this.#running)) === true
     this.close()
-    // The other members of a cluster go on archiving.
-    if (result === true || this.#archived.location === undefined) return
-    const reason = this.status().error ?? `archiving took longer than ${this.#archived.closeTimeoutMs} ms`
-    const text = `the latest writes may be missing from the archive until the store is opened again: ${reason}`
+    // A member that has merely lost its majority has acknowledged nothing since, and another one stores the last point.
+    if (isStored || !(isAlone || this.#record?.isStuck || this.#tenure?.hasWaitingLastPoint)) return
+    this.#closeError = this.status().error ?? `archiving took longer than ${timeoutMs} ms`
+    const text = `the latest writes may be missing from the archive until archiving resumes: ${this.#closeError}`
     this.#archived.onNotice('warn', text, { code: 'ARCHIVE_FAILED' })
   }
 
   close(): void {
     this.#closed.abort()
+    this.#caughtUp.resolve()
     this.#waiters.wakeAll()
   }
 
@@ -154,16 +179,28 @@ export class Archiver {
     while (!signal.aborted) {
       try {
         await this.#read()
-        const startedAtMs = this.#record?.progress.lastPoint?.startedAtMs ?? 0
-        if (this.#record?.isClosing && startedAtMs > (this.#closingSinceMs ?? startedAtMs)) return true
+        if (this.#hasLastPoint()) return true
         if (this.#isOwnTurn() && (await this.#serve())) return true
       } catch (error) {
         if (!(error instanceof ConditionFailedError || signal.aborted)) this.#error = messageOf(error)
       }
-      if (this.#isClosing && (this.#error !== null || this.#record?.isStuck)) return false
+      if (this.#isClosing && (this.#error !== null || this.#tenure?.isRefused)) return false
       if (!signal.aborted) await this.#waiters.wait(this.#runtime, this.#isClosing ? closingPollMs : pollMs)
     }
     return false
+  }
+
+  /** Whether another member has stored a last point since this one began to close. */
+  #hasLastPoint(): boolean {
+    if (this.#closingSinceMs === undefined || this.#record === undefined) return false
+    const { isClosing, progress } = this.#record
+    // The time alone would also accept an old point of a clock that was ahead.
+    this.#closingAfter ??= progress.sequence
+    return (
+      isClosing &&
+      progress.sequence > this.#closingAfter &&
+      (progress.lastPoint?.startedAtMs ?? 0) > this.#closingSinceMs
+    )
   }
 
   get #origin(): string {
@@ -181,6 +218,7 @@ export class Archiver {
       if (this.#probe === 'passed') this.#probe = 'none'
     }
     this.#record = record
+    this.#inherited = found
     this.#version = version
     this.#error = null
   }
@@ -189,7 +227,7 @@ export class Archiver {
     const record = this.#record
     const nowMs = this.#runtime.nowMs()
     if (!record?.archiver || record.archiver === this.#archived.nodeId) return true
-    // A stuck archiver has points in its queue, which a takeover would lose.
+    // A stuck archiver has more points in its queue than the record keeps.
     if (this.#isClosing) return !record.isClosing && !record.isStuck && this.#differencesFrom(record).length === 0
     if (nowMs - this.#workingAtMs > stuckAfterMs) {
       if (this.#probe === 'passed') return true
@@ -215,10 +253,12 @@ export class Archiver {
   }
 
   async #serve(): Promise<boolean> {
-    const { nodeId, context, clusterId, onNotice } = this.#archived
+    const { nodeId, context, clusterId, opened, onNotice } = this.#archived
     const [runtime, store, envelope] = [this.#runtime, this.#store, this.#envelope]
     const newTimeline = () => `${clusterId()}-${Buffer.from(runtime.randomBytes(4)).toString('hex')}`
-    const progress = this.#record?.progress ?? newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs())
+    const progress =
+      this.#record?.progress ??
+      newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs(), this.#inherited?.progress)
     const claim = {
       origin: this.#origin,
       archiver: nodeId,
@@ -227,17 +267,18 @@ export class Archiver {
       progress,
     }
     const record = { to: store.location, error: null, isStuck: false, ...this.#record, ...claim }
-    // On a machine that has not mounted the volume, a new archive would look healthy, and be lost with that machine.
-    if (progress.sequence > 0 && record.to === store.location) store.requireExisting?.()
+    const stored = record.to === store.location ? revisionsOfLastPoint(progress) : undefined
+    if (opened?.revisions.every((revision, shard) => revision === (stored?.[shard] ?? 0))) this.#caughtUp.resolve()
     await this.#write(record)
     onNotice('info', `archiving to ${store.location}`, { code: 'ARCHIVE_PROGRESS' })
     const callbacks = {
       writeRecord: (next: ArchiveRecord) => this.#write(next),
       onError: (error: unknown) => this.#logError(error),
+      onAttempt: () => this.#caughtUp.resolve(),
       onGap: (reason: string) =>
         onNotice('warn', `the archive has a gap until a new base copy is complete: ${reason}`, { code: 'ARCHIVE_GAP' }),
     }
-    const parts = { runtime, store, envelope, context, newTimeline, signal: this.#closed.signal }
+    const parts = { runtime, store, envelope, context, opened, newTimeline, signal: this.#closed.signal }
     this.#tenure = new Tenure({ ...this.#settings, ...parts, ...callbacks }, record)
     if (this.#isClosing) this.#tenure.finish()
     return this.#tenure.run()

@@ -9,7 +9,7 @@ const namesPerTick = 1000
 
 /**
  * - `continued`: a copy of the store has appended segments.
- * - `absent`: the destination does not have the timeline.
+ * - `absent`: the destination has none of the segments that were stored.
  * - `incomplete`: it lacks a segment that the next point would need.
  */
 export async function inspect(
@@ -19,7 +19,8 @@ export async function inspect(
 ): Promise<'continued' | 'absent' | 'incomplete' | 'intact'> {
   const segments = await timeline.segments(firstNeeded(progress))
   if (segments.some(isForeign)) return 'continued'
-  if (progress.sequence > 0 && segments.length === 0 && (await timeline.names().next()).done) return 'absent'
+  const isStored = ({ sequence }: SegmentInfo) => sequence <= progress.sequence
+  if (progress.sequence > 0 && !segments.some(isStored) && !(await timeline.segments()).some(isStored)) return 'absent'
   return (await hasChain(timeline, progress, segments).catch(falseIfUnreadable)) ? 'intact' : 'incomplete'
 }
 

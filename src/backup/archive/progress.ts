@@ -5,6 +5,7 @@
  * Invariant: the segments from `base.from`, and from `copy.from`, to `sequence` have every change since that copy began.
  */
 import type { ArchiveStatus } from '../../base/archive-types.js'
+import { isPoint, parseName } from './timeline.js'
 
 /** The key from which a base copy continues in some shards, as a latin1 string. */
 export interface CopyCursor {
@@ -25,6 +26,8 @@ interface Base {
 
 export interface Progress {
   readonly timeline: string
+  /** The id of the point of an earlier timeline of this store, from which this one began. */
+  readonly parent?: string | undefined
   readonly keyId: string
   readonly startedAtMs: number
   /** Since when there has been no `lastPoint`. */
@@ -43,7 +46,8 @@ export interface Progress {
   readonly copy: Base | null
   /** The size of the changes since the latest base copy began. */
   readonly changeBytes: number
-  readonly lastPoint: { readonly atMs: number; readonly startedAtMs: number } | null
+  /** A point of an empty store has no id. */
+  readonly lastPoint: { readonly atMs: number; readonly startedAtMs: number; readonly id?: string } | null
   readonly lastGap: ArchiveStatus['lastGap']
 }
 
@@ -51,10 +55,12 @@ export interface Progress {
 const maxSegmentsPerBase = 20_000
 const minChangeBytes = 64 * 1024 * 1024
 
-export function newProgress(timeline: string, keyId: string, nowMs: number): Progress {
+/** `earlier` belongs to the timeline that the store had before. */
+export function newProgress(timeline: string, keyId: string, nowMs: number, earlier?: Progress): Progress {
   const nothing = { previous: null, positions: null, base: null, copy: null, lastPoint: null, lastGap: null }
   return {
     timeline,
+    parent: earlier?.lastPoint?.id ?? earlier?.parent,
     keyId,
     startedAtMs: nowMs,
     sinceMs: nowMs,
@@ -87,8 +93,14 @@ export function needsCopy(progress: Progress, retentionMs: number, nowMs: number
     changeBytes > Math.max(2 * base.bytes, minChangeBytes) ||
     // A large base has many segments of its own.
     sequence - base.from > maxSegmentsPerBase + base.bytes / (1024 * 1024) ||
-    (changeBytes > 0 && nowMs - base.startedAtMs > retentionMs / 2)
+    (changeBytes > 0 && Math.abs(nowMs - base.startedAtMs) > retentionMs / 2)
   )
+}
+
+/** Returns undefined unless the chain ends with a point. */
+export function revisionsOfLastPoint({ previous, positions }: Progress): readonly number[] | undefined {
+  const last = parseName(previous ?? '')
+  return last !== undefined && isPoint(last) ? positions! : undefined
 }
 
 /** The first segment that future points may need. */

@@ -8,17 +8,17 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { RefusedError } from '../../base/errors.js'
-import { afterTick, formatDateMs } from '../../base/runtime.js'
-import { warnOnce } from '../../base/warn-once.js'
+import { afterTick } from '../../base/runtime.js'
 import { ChangeKind, readChange } from '../../kv/codec/change.js'
 import { type SavedExpiry, writeSavedEntry } from '../../kv/codec/saved-entry.js'
 import { shardOfLatin1 } from '../../kv/sharding.js'
 import { loadS3 } from '../../objects/open.js'
 import { BackupEncoder } from '../format.js'
 import { badArchive } from './envelope.js'
+import { idOf, type ListedPoint, lineTo, listAll } from './listing.js'
 import { NewestRecords } from './newest-records.js'
-import { backupIdOf, findTimelines, type Listing, listTimeline, type Selection, selectPoint } from './selection.js'
-import { maxSilenceMs, timeOf } from './settings.js'
+import { findTimelines, selectPoint } from './selection.js'
+import { timeOf } from './settings.js'
 import { nameOf, type Point } from './timeline.js'
 
 /** Resolves to the content of the backup that an `s3://` URL names, or to undefined if it may be an archive. */
@@ -35,27 +35,20 @@ export async function downloadBackup(source: RestoreSource, signal: AbortSignal)
 
 /** `backupId` is that of a restore that has begun. */
 export async function openRestorePoint(source: RestoreSource, signal: AbortSignal, backupId?: string) {
-  const listings: Listing[] = []
-  for (const timeline of await findTimelines(source, signal)) listings.push(await listTimeline(timeline))
-  const requestedMs = timeOf(source)
-  const selection = selectPoint(listings, requestedMs, backupId)
-  const { atMs } = selection.point
-  if (source.at !== undefined && requestedMs - atMs > maxSilenceMs)
-    warnOnce(
-      'QUORATE_ARCHIVE',
-      `the archive has no restore point near ${formatDateMs(requestedMs)}, so that of ${formatDateMs(atMs)} is used`,
-    )
-  return { atMs, chunks: backupOf(selection, signal) }
+  const listings = await listAll(await findTimelines(source, signal))
+  const selected = await selectPoint(listings, timeOf(source), backupId)
+  const timelines = lineTo(selected.listing, listings).map(({ timeline }) => timeline.name)
+  return { point: { pointAtMs: selected.point.atMs, timelines }, chunks: backupOf(selected, signal) }
 }
 
-async function* backupOf(selection: Selection, signal: AbortSignal): AsyncGenerator<Uint8Array, void> {
-  const { timeline } = selection
+async function* backupOf(selection: ListedPoint, signal: AbortSignal): AsyncGenerator<Uint8Array, void> {
+  const { timeline } = selection.listing
   const point = (await timeline.read(selection.point)).point!
   const records = new NewestRecords()
   try {
     await collect(selection, point, records)
     const encoder = new BackupEncoder()
-    const id = backupIdOf(timeline, selection.point)
+    const id = Buffer.from(idOf(timeline, selection.point), 'hex')
     yield encoder.head({
       id,
       clusterId: timeline.clusterId,
@@ -77,8 +70,12 @@ async function* backupOf(selection: Selection, signal: AbortSignal): AsyncGenera
   }
 }
 
-async function collect(selection: Selection, { revisions, resolved }: Point, records: NewestRecords): Promise<void> {
-  const { timeline, segments, point } = selection
+async function collect(
+  { listing, point }: ListedPoint,
+  { revisions, resolved }: Point,
+  records: NewestRecords,
+): Promise<void> {
+  const { timeline, segments } = listing
   const later = new Set(resolved.map((pair) => pair.join()))
   const isCovered = (key: string, revision: number) => {
     const shard = shardOfLatin1(key, 0, revisions.length)

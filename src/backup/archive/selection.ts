@@ -1,35 +1,34 @@
 /**
- * Finds the restore point that a source asks for, from the names of the segments.
+ * Finds the restore point that a source asks for.
  *
  * Invariants:
- * 1. It never chooses between two timelines that were written at the same time.
- * 2. It never returns an earlier point in place of one that may have been lost.
+ * 1. It chooses between timelines only if they form one unbroken line.
+ * 2. It never returns an earlier point in place of one that may have been lost, or was never taken.
+ * 3. It never chooses between two moments to which a wrong clock has given the same time.
  */
-import { createHash } from 'node:crypto'
 import { basename } from 'node:path'
 import type { RestoreSource } from '../../base/archive-types.js'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { formatDateMs, systemRuntime } from '../../base/runtime.js'
+import { formatDateMs } from '../../base/runtime.js'
 import { isUrl } from '../../base/urls.js'
 import { warnOnce } from '../../base/warn-once.js'
-import { backupIdBytes } from '../../kv/codec/restore-entry.js'
 import { openObjectStore } from '../../objects/open.js'
 import { badArchive, Envelope, isUnreadable } from './envelope.js'
-import { keysOf, maxSilenceMs, timelinePattern } from './settings.js'
-import { type Head, isPoint, nameOf, type SegmentInfo, Timeline } from './timeline.js'
+import {
+  coveredUntil,
+  idOf,
+  type ListedPoint,
+  type Listing,
+  lineTo,
+  listedPointsOf,
+  originsIn,
+  predecessorsIn,
+} from './listing.js'
+import { keysOf, maxDelayMs, maxSilenceMs, timelinePattern } from './settings.js'
+import { nameOf, type SegmentInfo, Timeline } from './timeline.js'
 
-export interface Listing {
-  readonly timeline: Timeline
-  /** The head, or why it cannot be read. */
-  readonly head: Head | Error
-  /** The segments and the points that the retention has kept, in order. */
-  readonly segments: readonly SegmentInfo[]
-  readonly points: readonly SegmentInfo[]
-}
-
-export interface Selection extends Listing {
-  readonly point: SegmentInfo
-}
+/** Two successive points of a line, between which a time lies. One is absent before the first and after the last. */
+type Span = readonly [from: ListedPoint | undefined, to: ListedPoint | undefined]
 
 /** Rejects with InvalidArgumentError if the location has no archive, or none of `cluster`. */
 export async function findTimelines(source: RestoreSource, signal: AbortSignal): Promise<Timeline[]> {
@@ -49,103 +48,123 @@ export async function findTimelines(source: RestoreSource, signal: AbortSignal):
   throw new InvalidArgumentError(`${from} has no archive of cluster ${JSON.stringify(cluster)}, but of ${names}`)
 }
 
-/** The head is read first, so the listing has every segment up to it even while the archive grows. */
-export async function listTimeline(timeline: Timeline): Promise<Listing> {
-  const head = await timeline.readHead().catch((error) => (isUnreadable(error) ? error : Promise.reject(error)))
-  const keptFrom = head instanceof Error ? 0 : head.keptFrom
-  const segments = await timeline.segments(keptFrom)
-  return { timeline, head, segments, points: segments.filter((each) => isPoint(each) && each.base >= keptFrom) }
+/** `atMs` is Infinity for the latest point. `backupId` belongs to a restore that has begun. */
+export async function selectPoint(listings: readonly Listing[], atMs: number, backupId?: string): Promise<ListedPoint> {
+  const begun = backupId === undefined ? undefined : findBegun(listings, atMs, backupId)
+  if (begun !== undefined) return begun
+  const line = chooseLine(listings, atMs)
+  // A store that waits to be restored into is not part of the line yet.
+  const points = line.flatMap(listedPointsOf).filter(({ listing, point }) => listing === line[0] || !isEmpty(point))
+  if (points.length === 0 && line.length > 0) throw badArchive(describeLostTip(line.at(-1)!))
+  const [from, to] = atMs === Number.POSITIVE_INFINITY ? [points.at(-1)] : chooseSpan(points, atMs)
+  if (from === undefined) throw noPoint(listings, atMs)
+  if (from.point.atMs === atMs) return from
+  const [passedOver] = line.slice(line.indexOf(from.listing) + 1, to && line.indexOf(to.listing))
+  const loss = findLossAfter(from, to) ?? (passedOver && describeLostTip(passedOver))
+  if (loss !== undefined) throw lostAfter(from, loss)
+  if (atMs === Number.POSITIVE_INFINITY || atMs <= (await endOf(from, to))) return from
+  const problem =
+    to === undefined
+      ? `it ends earlier. To restore its last point, pass ${optionFor(from)}`
+      : `it has a gap there. Pass ${optionFor(from)} for the point before the gap, or ${optionFor(to)} for the one after it`
+  throw new RefusedError('NO_RESTORE_POINT', `The archive does not show the store at ${formatDateMs(atMs)}: ${problem}`)
 }
 
-/** A point always yields a backup with the same id, so an interrupted restore can be continued. */
-export function backupIdOf(timeline: Timeline, point: SegmentInfo): Buffer {
-  return createHash('sha256')
-    .update(`${timeline.name}/${nameOf(point)}`)
-    .digest()
-    .subarray(0, backupIdBytes)
-}
+const isEmpty = ({ kind }: SegmentInfo) => kind === 'empty'
+const optionFor = ({ point }: ListedPoint) => `\`at: '${formatDateMs(point.atMs)}'\``
 
-/** `backupId` belongs to a restore that has begun. Its point is preferred, because the archive may have grown since. */
-export function selectPoint(listings: readonly Listing[], atMs: number, backupId?: string): Selection {
-  for (const listing of backupId === undefined ? [] : listings) {
-    const point = listing.points.findLast((each) => backupIdOf(listing.timeline, each).toString('hex') === backupId)
-    if (point === undefined || point.atMs > atMs) continue
-    if (point !== lastPointOf(listing, atMs)[0]!.point)
-      warnOnce(
-        'QUORATE_ARCHIVE',
-        `the restore continues with the point of ${formatDateMs(point.atMs)}, with which it began. A later one needs a new store`,
-      )
-    return { ...listing, point }
-  }
-  // A new cluster that waits to be restored into has a timeline too.
-  const used = listings.filter(({ points }) => points.some(({ kind }) => kind !== 'empty'))
-  const [best, older] = (used.length > 0 ? used : listings)
-    .flatMap((listing) => lastPointOf(listing, atMs))
-    .sort((left, right) => right.point.atMs - left.point.atMs)
-  for (const listing of listings) if (listing.timeline !== best?.timeline) checkHead(listing, best, atMs)
-  if (best === undefined) throw noPoint(listings, atMs)
-  const rivals = used.filter(
-    (other) =>
-      other.timeline !== best.timeline &&
-      startOf(best) <= endOf(other) &&
-      originOf(other) <= Math.min(endOf(best), atMs),
-  )
-  if (rivals.length > 0)
-    throw new InvalidArgumentError(
-      `Several clusters wrote to the archive at the same time, or one had a point in the last two minutes and may still run: choose one with \`cluster\`. ${[best, ...rivals].map(describe).join('; ')}`,
-      'AMBIGUOUS_ARCHIVE',
-    )
-  const loss = best.point.atMs === atMs ? undefined : findLossAfter(best, atMs)
-  if (loss !== undefined)
-    throw badArchive(
-      `${loss}, so a later restore point may be lost. To restore the last one before that, pass \`at: '${formatDateMs(best.point.atMs)}'\``,
-    )
-  // The newer one may be a rehearsal, or a store that has lost its volume.
-  if (older !== undefined)
+/** A restore continues with its point, because the archive may have grown since it began. */
+function findBegun(listings: readonly Listing[], atMs: number, backupId: string): ListedPoint | undefined {
+  const fits = (timeMs: number) =>
+    atMs === Number.POSITIVE_INFINITY || (timeMs <= atMs && atMs - timeMs <= maxSilenceMs)
+  const begun = listings
+    .flatMap(listedPointsOf)
+    .findLast(({ listing, point }) => fits(point.atMs) && idOf(listing.timeline, point) === backupId)
+  if (begun !== undefined && begun.point !== begun.listing.points.findLast((each) => each.atMs <= atMs))
     warnOnce(
       'QUORATE_ARCHIVE',
-      `the newest of several timelines is used: ${describe(best)}. To restore another, name it as the cluster: ${describe(older)}`,
+      `the restore continues with the point of ${formatDateMs(begun.point.atMs)}, with which it began. A later one needs a new store`,
     )
-  return best
+  return begun
 }
 
-function lastPointOf(listing: Listing, atMs: number): Selection[] {
-  let point: SegmentInfo | undefined
-  for (const each of listing.points) {
-    // The latest point is the last of the chain, whatever a wrong clock has put into an earlier name.
-    const isLater = atMs === Number.POSITIVE_INFINITY || each.atMs >= (point?.atMs ?? 0)
-    if (isLater && each.atMs <= atMs) point = each
-  }
-  return point === undefined ? [] : [{ ...listing, point }]
+/** Returns the one line of the archive, or else of the timelines that had begun by that time. */
+function chooseLine(listings: readonly Listing[], atMs: number): Listing[] {
+  const withPoints = listings.filter(({ tip }) => tip !== undefined)
+  const used = withPoints.filter(({ tip }) => !isEmpty(tip!))
+  // Stores that were never written to are all alike.
+  if (used.length === 0) return withPoints.sort((left, right) => left.tip!.atMs - right.tip!.atMs).slice(-1)
+  const rivals = endsOf(used).length === 1 ? used : used.filter((listing) => hadBegun(listing, atMs))
+  const ends = endsOf(rivals)
+  if (ends.length <= 1) return ends.flatMap((end) => lineTo(end, rivals))
+  if (rivals.every(({ head }) => head instanceof RefusedError)) throw rivals[0]!.head
+  throw new InvalidArgumentError(
+    `The archive has several histories, of which none continues all the others: choose a timeline with \`cluster\`, or move the others out of the archive. ${describeAll(ends, listings)}`,
+    'AMBIGUOUS_ARCHIVE',
+  )
 }
 
-/** Throws if the head of a timeline that was passed over names a better point, which must then be missing. */
-function checkHead({ timeline, head, segments }: Listing, best: Selection | undefined, atMs: number): void {
-  if (head instanceof Error || head.last.kind === 'empty' || head.last.atMs > atMs) return
-  if (head.last.atMs > (best?.point.atMs ?? 0) && head.last.sequence > (segments.at(-1)?.sequence ?? 0))
-    throw badArchive(timeline.describeMissing(head.last.sequence))
+/** Returns the timelines that no other one continues. */
+function endsOf(listings: readonly Listing[]): Listing[] {
+  const continued = new Set(predecessorsIn(listings).values())
+  return listings.filter((listing) => !continued.has(listing))
 }
-
-const startOf = ({ points }: Listing) => (points.find(({ kind }) => kind !== 'empty') ?? points[0]!).atMs
 
 /** A timeline that has pruned a time remains a rival there, or an old rehearsal would take its place. */
-function originOf(listing: Listing): number {
-  const { head } = listing
-  return head instanceof Error || head.keptFrom === 1 ? startOf(listing) : head.startedAtMs
+function hadBegun({ head, segments }: Listing, atMs: number): boolean {
+  return head instanceof Error || head.startedAtMs <= atMs || segments.some((segment) => segment.atMs <= atMs)
 }
 
-/** An idle store that is still running may not have written its next point yet. */
-function endOf({ points }: Listing): number {
-  const { kind, atMs } = points.at(-1)!
-  return kind !== 'closing' && systemRuntime.wallClockMs() - atMs < maxSilenceMs ? Number.POSITIVE_INFINITY : atMs
+/** After a clock has been set back, a time lies in several spans. A jump of the clock is one of them, and a long one. */
+function chooseSpan(points: readonly ListedPoint[], atMs: number): Span {
+  const spans: Span[] = []
+  for (let at = 0; at <= points.length; at++) {
+    const [fromMs, toMs] = timesOf([points[at - 1], points[at]])
+    if (fromMs <= atMs && (atMs < toMs || (toMs < fromMs && atMs <= fromMs + maxDelayMs)))
+      spans.push([points[at - 1], points[at]])
+  }
+  const exact = spans.filter(([from]) => from?.point.atMs === atMs)
+  const short = spans.filter((span) => {
+    const [fromMs, toMs] = timesOf(span)
+    return (span[1] === undefined ? atMs : toMs) - fromMs <= maxSilenceMs
+  })
+  const best = [exact, short, spans].find(({ length }) => length > 0)!
+  if (best.length === 1) return best[0]!
+  const choices = best.map(([from, to]) => optionFor((from ?? to)!)).join(', or ')
+  throw new InvalidArgumentError(
+    `The clock of the archived store was set back, so ${formatDateMs(atMs)} may mean several moments. Pass the exact time of a point. In the order in which they were taken, these are ${choices}`,
+    'AMBIGUOUS_ARCHIVE',
+  )
 }
 
-/** Describes the damage between a point and the first one after `atMs`, or the end of the timeline. */
-function findLossAfter({ timeline, head, segments, point }: Selection, atMs: number): string | undefined {
+const timesOf = ([from, to]: Span) =>
+  [from?.point.atMs ?? Number.NEGATIVE_INFINITY, to?.point.atMs ?? Number.POSITIVE_INFINITY] as const
+
+/** Resolves to the time up to which a point stands for the store. */
+async function endOf(from: ListedPoint, to: ListedPoint | undefined): Promise<number> {
+  // An idle store may not have taken its next point yet.
+  const silenceMs = from.point.atMs + maxSilenceMs
+  if (to === undefined) return silenceMs
+  const { timeline, segments } = to.listing
+  try {
+    const next = await timeline.read(to.point)
+    if (to.listing !== from.listing) return Math.min(next.coveredUntilMs ?? silenceMs, silenceMs)
+    const newBase = segments.find(({ sequence }) => sequence === to.point.base && sequence > from.point.sequence)
+    const isLinked = newBase === undefined || (await timeline.read(newBase)).previous !== null
+    return coveredUntil(from.point, next, isLinked)
+  } catch (error) {
+    if (!isUnreadable(error) || error instanceof RefusedError) throw error
+    throw lostAfter(from, `the objects of ${timeline.name} that follow a restore point cannot be read`, error)
+  }
+}
+
+/** Describes the damage between a point and the next one, or the end of its timeline. */
+function findLossAfter({ listing, point }: ListedPoint, to: ListedPoint | undefined): string | undefined {
+  const { timeline, head, segments } = listing
   let last = point.sequence
   for (const segment of segments) {
     if (segment.sequence > last + 1) return timeline.describeMissing(last + 1, segment.sequence - 1)
-    if (segment.sequence > point.sequence && isPoint(segment) && segment.atMs > atMs) return undefined
+    if (segment === to?.point) return undefined
     last = Math.max(last, segment.sequence)
   }
   if (head instanceof RefusedError) throw head
@@ -154,12 +173,35 @@ function findLossAfter({ timeline, head, segments, point }: Selection, atMs: num
   return isPresent ? undefined : timeline.describeMissing(Math.min(last + 1, head.last.sequence), head.last.sequence)
 }
 
-const describe = ({ timeline, points }: Listing) =>
-  `${timeline.name} has points from ${formatDateMs(points[0]!.atMs)} to ${formatDateMs(points.at(-1)!.atMs)}`
+const describeLostTip = ({ timeline, tip }: Listing) => timeline.describeMissing(tip!.sequence)
+
+const lostAfter = (from: ListedPoint, loss: string, cause?: unknown) =>
+  badArchive(
+    `${loss}, so a later restore point may be lost. To restore the last one before that, pass ${optionFor(from)}`,
+    cause,
+  )
+
+function describeAll(described: readonly Listing[], listings: readonly Listing[]): string {
+  const origins = originsIn(listings)
+  const describe = (listing: Listing) => {
+    const { timeline, points } = listing
+    if (points.length === 0) return `${timeline.name} has lost its points`
+    const origin = origins.get(listing)
+    const start = origin && `began from ${origin.listing.timeline.name} as of ${formatDateMs(origin.point.atMs)}, and `
+    return `${timeline.name} ${start ?? ''}has points from ${formatDateMs(points[0]!.atMs)} to ${formatDateMs(points.at(-1)!.atMs)}`
+  }
+  const firstMs = ({ points }: Listing) => points[0]?.atMs ?? 0
+  return described
+    .toSorted((left, right) => firstMs(left) - firstMs(right))
+    .map(describe)
+    .join('; ')
+}
 
 function noPoint(listings: readonly Listing[], atMs: number): RefusedError {
-  const known = listings.filter(({ points }) => points.length > 0).map(describe)
+  const known = listings.filter(({ points }) => points.length > 0)
   const detail =
-    known.length === 0 ? 'yet: its first base copy is incomplete' : `up to ${formatDateMs(atMs)}: ${known.join('; ')}`
+    known.length === 0
+      ? 'yet: its first base copy is incomplete'
+      : `up to ${formatDateMs(atMs)}: ${describeAll(known, listings)}`
   return new RefusedError('NO_RESTORE_POINT', `The archive has no restore point ${detail}`)
 }

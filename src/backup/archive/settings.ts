@@ -19,6 +19,8 @@ export const defaultRetentionMs = 7 * 86_400_000
 export const defaultIntervalMs = 5000
 /** An idle store writes a point this often, which shows that it is alive and that the destination works. */
 export const idleIntervalMs = 60_000
+/** A point may be this much later than its interval, as after a takeover. Any more is a gap. */
+export const maxDelayMs = 5000
 /** A longer time without a point means that the store was not being archived. */
 export const maxSilenceMs = 2 * idleIntervalMs
 const minRetentionMs = 1000

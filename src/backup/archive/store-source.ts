@@ -31,6 +31,8 @@ type Response = ArchivePage & { readonly shards: readonly number[] }
 export const sizeOf = (pages: readonly Uint8Array[]): number => pages.reduce((sum, { length }) => sum + length, 0)
 
 export class StoreSource {
+  /** The id of the backup that has filled the store, as far as the holds have shown. */
+  restoredFrom: string | undefined
   readonly #context: PinContext
   readonly #taker: PinTaker
   readonly #wait: { readonly signal: AbortSignal; readonly timeoutMs: number }
@@ -51,6 +53,7 @@ export class StoreSource {
       reader,
       after: positions === null ? [] : select(positions, shards),
     }))
+    this.restoredFrom ??= responses.find(({ next }) => next !== '')?.next
     return withRevisions([], responses)
   }
 
@@ -71,7 +74,7 @@ export class StoreSource {
   }
 
   /** Reads one segment's worth of the changes that lead to a point. Resolves to null if the history lacks some. */
-  async readChanges(from: readonly number[], point: Point, isLate: boolean) {
+  async readChanges(from: readonly number[], point: Omit<Point, 'timesMs'>, isLate: boolean) {
     const until = [...point.revisions]
     for (const [shard, revision] of point.resolved) until[shard] = Math.max(until[shard]!, revision)
     if (from.some((position, shard) => position > until[shard]!)) return null

@@ -6,14 +6,14 @@
  * 1. The archive record is written only on the condition that nobody else has written it. A failure ends the tenure.
  * 2. Any other failure is reported and retried, and delays only its own loop.
  */
-import { messageOf } from '../../base/errors.js'
+import { messageOf, RefusedError } from '../../base/errors.js'
 import { backoff } from '../../base/retry.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
 import { Waiters } from '../../base/waiting.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
 import { ChainWriter, type ChainWriterOptions } from './chain-writer.js'
 import type { Progress } from './progress.js'
-import { Sampler } from './sampler.js'
+import { type Observation, Sampler, startAfter, type Waiting } from './sampler.js'
 import { StoreSource } from './store-source.js'
 
 /** What the archived store keeps about its archive, as JSON. It contains no secret. */
@@ -31,17 +31,21 @@ export interface ArchiveRecord {
   readonly error: string | null
   readonly isStuck: boolean
   readonly progress: Progress
+  readonly waiting?: Waiting | undefined
 }
 
 export interface TenureOptions
   extends Pick<
     ChainWriterOptions,
-    'runtime' | 'store' | 'envelope' | 'retentionMs' | 'signal' | 'newTimeline' | 'onGap'
+    'runtime' | 'store' | 'envelope' | 'intervalMs' | 'retentionMs' | 'signal' | 'newTimeline' | 'onGap'
   > {
   readonly context: PinContext
-  readonly intervalMs: number
+  /** Present in a local store. */
+  readonly opened: Observation | undefined
   readonly writeRecord: (record: ArchiveRecord) => Promise<void>
   readonly onError: (error: unknown) => void
+  /** Called once the first point of this tenure is stored, or an attempt has failed. */
+  readonly onAttempt: () => void
 }
 
 export const heartbeatMs = 1500
@@ -52,12 +56,15 @@ const tasks = ['write', 'sample', 'prune', 'heartbeat'] as const
 type Task = (typeof tasks)[number]
 
 export class Tenure {
+  /** Whether the last point has been given up, because the destination refuses it for good. */
+  isRefused = false
   readonly #options: TenureOptions
   readonly #ended: LinkedSignal
   readonly #sampler: Sampler
   readonly #writer: ChainWriter
   readonly #waiters = { write: new Waiters(), sample: new Waiters(), prune: new Waiters(), heartbeat: new Waiters() }
   readonly #errors = new Map<Task, string>()
+  #hasFailed = false
   #record: ArchiveRecord
   #lastWrite: Promise<void> = Promise.resolve()
 
@@ -68,7 +75,8 @@ export class Tenure {
     this.#ended = linkSignals([options.signal])
     const { signal } = this.#ended
     const source = new StoreSource(options.context, signal)
-    const sampler = new Sampler(source, options.runtime, options.intervalMs)
+    const start = startAfter(record.progress, record.waiting, options.opened)
+    const sampler = new Sampler(source, options.runtime, options.intervalMs, start)
     const save = (progress: Progress) => this.#update({ progress, to: options.store.location })
     const requestPoint = () => this.#requestPoint()
     this.#sampler = sampler
@@ -86,13 +94,18 @@ export class Tenure {
     await Promise.all([
       this.#repeat('write', maxRetryDelayMs, () => this.#write()),
       this.#repeat('sample', maxRetryDelayMs, () => this.#sample()),
-      this.#repeat('prune', Math.min(pruneIntervalMs, 60_000), () => this.#writer.prune().then(() => pruneIntervalMs)),
+      this.#repeat('prune', Math.min(pruneIntervalMs, 60_000), () => this.#prune(pruneIntervalMs)),
       this.#repeat('heartbeat', 0, () => this.#update({}).then(() => heartbeatMs)),
     ])
     return this.#writer.isFinished
   }
 
-  /** Ends the tenure after one more point, or after the next failure to store it. */
+  /** Whether the point that `finish` asked for has been taken, but not stored. */
+  get hasWaitingLastPoint(): boolean {
+    return this.#sampler.queue.some(({ serial }) => serial >= this.#writer.closingSerial)
+  }
+
+  /** Ends the tenure after one more point. */
   finish(): void {
     this.#record = { ...this.#record, isClosing: true }
     this.#writer.closingSerial = this.#requestPoint()
@@ -106,24 +119,41 @@ export class Tenure {
   }
 
   async #sample(): Promise<number> {
+    const last = this.#sampler.queue.at(-1)
     const delayMs = await this.#sampler.step()
-    this.#waiters.write.wakeAll()
+    const isNew = this.#sampler.queue.at(-1)?.serial !== last?.serial
+    if (isNew || !this.#errors.has('write')) this.#waiters.write.wakeAll()
+    // The record keeps a point that may not be stored before this process ends.
+    if (isNew && (this.#record.isStuck || this.#record.isClosing)) this.#waiters.heartbeat.wakeAll()
     return delayMs
   }
 
   async #write(): Promise<number | undefined> {
-    if (!this.#writer.hasWork) return undefined
-    const { isClosing } = this.#record
+    const writer = this.#writer
+    const hadOwnPoint = writer.hasOwnPoint
     try {
-      await this.#writer.step()
+      do if (!writer.hasWork) return undefined
+      while (!(await writer.step()))
     } catch (error) {
-      if (!isClosing) throw error
+      if (!(error instanceof RefusedError && this.hasWaitingLastPoint)) throw error
+      this.isRefused = true
       this.#report('write', error)
       return this.#resign()
     }
     // Pruning has probably failed for the same reason.
     if (this.#errors.delete('write')) for (const task of ['prune', 'heartbeat'] as const) this.#waiters[task].wakeAll()
-    return this.#writer.isFinished ? this.#resign() : 0
+    if (writer.hasOwnPoint !== hadOwnPoint) {
+      this.#options.onAttempt()
+      this.#waiters.prune.wakeAll()
+    }
+    return writer.isFinished ? this.#resign() : 0
+  }
+
+  /** It runs again after the first point, which may have made others expire. */
+  async #prune(intervalMs: number): Promise<number> {
+    const hadOwnPoint = this.#writer.hasOwnPoint
+    await this.#writer.prune()
+    return this.#writer.hasOwnPoint === hadOwnPoint ? intervalMs : 0
   }
 
   async #resign(): Promise<undefined> {
@@ -151,8 +181,10 @@ export class Tenure {
 
   #report(task: Task, error: unknown): void {
     if (this.#ended.signal.aborted) return
-    const isNew = this.#errors.size === 0 || (task === 'write' && !this.#errors.has(task))
+    const isNew = !this.#hasFailed || this.#errors.size === 0 || (task === 'write' && !this.#errors.has(task))
+    this.#hasFailed = true
     this.#errors.set(task, `${task === 'prune' ? 'old objects are not deleted: ' : ''}${messageOf(error)}`)
+    if (task !== 'prune') this.#options.onAttempt()
     if (!isNew) return
     this.#options.onError(error)
     this.#waiters.heartbeat.wakeAll()
@@ -162,7 +194,13 @@ export class Tenure {
     this.#lastWrite = this.#lastWrite.then(async () => {
       this.#ended.signal.throwIfAborted()
       const error = tasks.map((task) => this.#errors.get(task)).find(Boolean) ?? null
-      this.#record = { ...this.#record, ...change, error, isStuck: this.#errors.has('write') }
+      const record = { ...this.#record, ...change, error, isStuck: this.#errors.has('write') }
+      // A local store would write this time to its disk with each heartbeat, and finds it out when it is opened.
+      const sinceMs = this.#options.opened === undefined ? this.#sampler.sinceMs : undefined
+      this.#record = {
+        ...record,
+        waiting: { after: record.progress.sequence, samples: this.#sampler.waiting(), sinceMs },
+      }
       await this.#options.writeRecord(this.#record).catch((cause: unknown) => {
         this.#ended.abort(cause)
         throw cause

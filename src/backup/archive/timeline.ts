@@ -41,6 +41,8 @@ export interface SegmentContent {
   /** The name of the preceding segment, or null at the start and after a gap. */
   readonly previous: string | null
   readonly point: Point | null
+  /** The time up to which the point before this one stands for the store. Any later time before this one is a gap. */
+  readonly coveredUntilMs?: number | undefined
   /** Lists of records (kv/codec/archive-protocol.ts). */
   readonly pages: readonly Uint8Array[]
 }
@@ -52,9 +54,13 @@ export interface Head {
   readonly keptFrom: number
   /** When the timeline began, which its segments no longer show once some are deleted. */
   readonly startedAtMs: number
+  /** The id of the point from which the timeline began, or of the backup. Absent if it began from nothing. */
+  readonly parent?: string | undefined
+  /** The retention of its archiver, which a successor respects. It is a string, because JSON has no Infinity. */
+  readonly retentionMs?: string
 }
 
-const headName = 'head'
+export const headName = 'head'
 const segmentsPerDirectory = 1000
 const prefetchedSegments = 8
 const namePattern =
@@ -133,8 +139,8 @@ export class Timeline {
     return chain.reverse()
   }
 
-  async write(segment: SegmentInfo, { previous, point, pages }: SegmentContent): Promise<void> {
-    const writer = new Writer().text(JSON.stringify({ previous, point }))
+  async write(segment: SegmentInfo, { pages, ...fields }: SegmentContent): Promise<void> {
+    const writer = new Writer().text(JSON.stringify(fields))
     writer.reserve(pages.reduce((sum, { length }) => sum + length + 8, 0))
     for (const page of pages) writer.bytes(page)
     await this.#put(nameOf(segment), writer.view())
@@ -144,10 +150,10 @@ export class Timeline {
   async read(segment: SegmentInfo, download = this.#get(nameOf(segment))): Promise<SegmentContent & { bytes: number }> {
     const object = await download
     const reader = new Reader(await this.#open(nameOf(segment), object))
-    const { previous, point } = JSON.parse(reader.text()) as SegmentContent
+    const fields = JSON.parse(reader.text()) as Omit<SegmentContent, 'pages'>
     const pages: Uint8Array[] = []
     while (reader.remaining > 0) pages.push(reader.bytes())
-    return { previous, point, pages, bytes: object!.length }
+    return { ...fields, pages, bytes: object!.length }
   }
 
   /** Yields each segment with a function that reads it, and downloads the next ones meanwhile. */

@@ -9,15 +9,16 @@ import { RefusedError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { signalOf } from '../../base/signals.js'
 import { isUnreadable } from './envelope.js'
-import { findTimelines, type Listing, listTimeline } from './selection.js'
-import { checkRestoreSource, maxSilenceMs } from './settings.js'
-import { isPoint, nameOf, type SegmentInfo } from './timeline.js'
+import { coveredUntil, type Listing, listTimeline, originsIn } from './listing.js'
+import { findTimelines } from './selection.js'
+import { checkRestoreSource } from './settings.js'
+import { nameOf, type SegmentInfo, type Timeline } from './timeline.js'
 
 /** `sequence` is the last segment that the problem concerns. */
 type Problem = { readonly sequence: number; readonly text: string }
 
 /** An intact point, and the first segment of the unbroken chain that leads to it. */
-type IntactPoint = SegmentInfo & { readonly chainStart: number }
+type IntactPoint = SegmentInfo & { readonly chainStart: number; readonly coveredUntilMs: number | undefined }
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function verifyArchive(from: string, options: VerifyArchiveOptions): Promise<TimelineReport[]> {
@@ -25,8 +26,19 @@ export async function verifyArchive(from: string, options: VerifyArchiveOptions)
   checkRestoreSource(source)
   const { signal, release } = signalOf(options, systemRuntime, 'The archive was not verified')
   try {
-    const reports: TimelineReport[] = []
-    for (const timeline of await findTimelines(source, signal)) reports.push(await verify(await listTimeline(timeline)))
+    const verified = new Map<Listing, TimelineReport>()
+    for (const timeline of await findTimelines(source, signal)) {
+      const listing = await listTimeline(timeline)
+      verified.set(listing, await verify(listing))
+    }
+    const origins = originsIn([...verified.keys()])
+    const reports = [...verified].map(([listing, report]) => {
+      const origin = origins.get(listing)
+      return {
+        ...report,
+        ...(origin && { parent: { timeline: origin.listing.timeline.name, atMs: origin.point.atMs } }),
+      }
+    })
     return reports.sort((left, right) => (left.periods[0]?.fromMs ?? 0) - (right.periods[0]?.fromMs ?? 0))
   } finally {
     release()
@@ -42,7 +54,7 @@ async function verify(listing: Listing): Promise<TimelineReport> {
     return { timeline: name, clusterId, periods: [], bytes: 0, problems: [head.message] }
   const { points, problems, bytes } = await readSegments(listing)
   // The archiver may have pruned meanwhile.
-  const { keptFrom } = head instanceof Error ? { keptFrom: 0 } : await timeline.readHead()
+  const keptFrom = head instanceof Error ? 0 : await keptFromOf(timeline)
   const texts = [...findMissing(listing), ...problems]
     .filter(({ sequence }) => sequence >= keptFrom)
     .map(({ text }) => text)
@@ -52,19 +64,26 @@ async function verify(listing: Listing): Promise<TimelineReport> {
   return { timeline: name, clusterId, periods, bytes, problems: [...new Set(texts)] }
 }
 
-async function readSegments({ timeline, segments }: Listing) {
+/** A successor may even have deleted the whole timeline. */
+async function keptFromOf(timeline: Timeline): Promise<number> {
+  return (await timeline.names().next()).done ? Number.POSITIVE_INFINITY : (await timeline.readHead()).keptFrom
+}
+
+async function readSegments({ timeline, segments, points }: Listing) {
   const result = { points: [] as IntactPoint[], problems: [] as Problem[], bytes: 0 }
+  const listedPoints = new Set(points)
   const names = new Set(segments.map(nameOf))
   const sequences = new Set(segments.map(({ sequence }) => sequence))
   const chainStarts = new Map<string | null, number>()
   for (const [segment, read] of timeline.prefetch(segments)) {
     const { sequence } = segment
     try {
-      const { previous, bytes } = await read()
+      const { previous, bytes, coveredUntilMs } = await read()
       const chainStart = chainStarts.get(previous) ?? sequence
       chainStarts.set(nameOf(segment), chainStart)
       result.bytes += bytes
-      if (isPoint(segment) && chainStart <= segment.base) result.points.push({ ...segment, chainStart })
+      if (listedPoints.has(segment) && chainStart <= segment.base)
+        result.points.push({ ...segment, chainStart, coveredUntilMs })
       // The segment of a replaced archiver may have the number of the missing one.
       if (previous !== null && sequences.has(sequence - 1) && !names.has(previous))
         result.problems.push({ sequence: sequence - 1, text: `${timeline.name}/${previous} is missing` })
@@ -90,11 +109,12 @@ function* findMissing({ timeline, head, segments }: Listing): Generator<Problem,
 
 function periodsOf(points: readonly IntactPoint[]): RestorablePeriod[] {
   const periods: RestorablePeriod[] = []
-  for (const [at, { atMs, chainStart }] of points.entries()) {
-    const before = points[at - 1]
-    const continues = before?.chainStart === chainStart && Math.abs(atMs - before.atMs) <= maxSilenceMs
+  for (const [at, point] of points.entries()) {
+    const [before, { atMs, chainStart }] = [points[at - 1], point]
+    const continues =
+      before?.chainStart === chainStart && before.atMs <= atMs && atMs <= coveredUntil(before, point, true)
     const period = continues ? periods.pop()! : { fromMs: atMs, toMs: atMs, points: 0 }
-    periods.push({ fromMs: period.fromMs, toMs: Math.max(period.toMs, atMs), points: period.points + 1 })
+    periods.push({ fromMs: period.fromMs, toMs: atMs, points: period.points + 1 })
   }
   return periods
 }

@@ -11,11 +11,10 @@
 
 import { createHash } from 'node:crypto'
 import { ClusterBackups } from '../../backup/cluster-backups.js'
-import { toSource, withRestoreFrom } from '../../backup/restore-from.js'
+import { describePoint, toSource, withRestoreFrom } from '../../backup/restore-from.js'
 import type { RestoreSource } from '../../base/archive-types.js'
 import { messageOf, RefusedError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
-import { formatDateMs } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
 import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
@@ -130,8 +129,8 @@ export class InitialRestorer {
       onNotice('info', `restoring ${path}: ${entries} entries so far`, { code: 'RESTORE_PROGRESS' })
     }
     const options = { signal: this.#closing.signal, onProgress }
-    const { entries, expired, pointAtMs } = await withRestoreFrom(source, () => this.#backups.restore(source, options))
-    const point = pointAtMs === undefined ? '' : `, as of ${formatDateMs(pointAtMs)}`
+    const { entries, expired, ...summary } = await withRestoreFrom(source, () => this.#backups.restore(source, options))
+    const point = describePoint(summary)
     const omitted = expired === 0 ? '' : `, without ${expired} that have expired since`
     onNotice('info', `restored ${entries - expired} entries from ${path}${point}${omitted}`, {
       code: 'RESTORE_PROGRESS',

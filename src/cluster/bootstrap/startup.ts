@@ -16,9 +16,11 @@
  * 2. A node that lost its data directory never resumes its old identity: its replicas are new incarnations (hazards p5,
  *    D5.45).
  * 3. The backup of `restoreFrom` is verified before the directory gets an identity.
+ * 4. A directory of a restored cluster opens only with a `restoreFrom` that selects the same backup, or with none.
  */
 
 import { identifyBackup } from '../../backup/restore.js'
+import { checkSameRestore, encodeSetting, noSetting } from '../../backup/restore-from.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
 import { checkMemberVersion, protocol } from '../../base/protocol.js'
@@ -60,6 +62,9 @@ export interface StartupState {
   readonly map: ClusterMap
 }
 
+/** The key in the log database. */
+const restoreSettingKey = Uint8Array.of(0x00, 0x0e)
+
 /** How long a node that joins under a known id waits for a response from the existing node with that id. */
 const idProbeTimeoutMs = 500
 
@@ -72,6 +77,8 @@ export interface StartupPlan {
   readonly listed: ClusterMap | undefined
   /** The id of the backup in `restoreFrom`; undefined without that option, or once the cluster is bootstrapped. */
   readonly backupId: string | undefined
+  /** The restore setting that the directory must record; undefined if nothing changes. */
+  readonly restoreSetting: Uint8Array | undefined
   /**
    * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, a member with an
    * outdated map looks for older members, and a node that bootstraps alone learns its address, and may be called by a
@@ -104,24 +111,47 @@ export async function planStartup(
   const nodeId = stored?.identity.nodeId ?? id ?? `node-${Buffer.from(runtime.randomBytes(6)).toString('hex')}`
   if (listed !== undefined) checkListed(nodeId, listed)
   const path = bootstrap?.restoreFrom
-  if (path !== undefined && stored !== undefined && !listApplies) checkBootstrappedFromBackup(stored.map)
+  const restoreSetting =
+    stored === undefined || listApplies
+      ? path && encodeSetting(path)
+      : await checkRestoreSetting(directory, stored.map, path)
   const backupId = path !== undefined && listApplies ? await identifyBackup(path) : undefined
   const needsNetwork =
     stored === undefined
       ? listed === undefined || listed.nodes.length === 1
       : !isBootstrapping && isOutdated(stored.map)
-  return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, needsNetwork }
+  return {
+    nodeId,
+    stored,
+    listed: listed && withRestore(listed, backupId),
+    backupId,
+    restoreSetting: restoreSetting || undefined,
+    needsNetwork,
+  }
+}
+
+/** Resolves to the setting that a directory with data must record. */
+async function checkRestoreSetting(
+  { location, log }: DataDirectory,
+  map: ClusterMap,
+  source: BootstrapOptions['restoreFrom'],
+): Promise<Uint8Array | undefined> {
+  const setting = log.getSync(restoreSettingKey)
+  if (source === undefined) return map.restore && setting === undefined ? noSetting : undefined
+  checkBootstrappedFromBackup(map)
+  return checkSameRestore(source, { location, backupId: map.restore!.backupId, setting }, identifyBackup)
 }
 
 /** Makes the node's identity and first cluster map durable, unless the directory has them already, and returns them. */
 export async function applyStartupPlan(
-  { nodeId, stored, listed, backupId, needsNetwork }: StartupPlan,
+  { nodeId, stored, listed, backupId, restoreSetting, needsNetwork }: StartupPlan,
   directory: DataDirectory,
   messenger: Messenger,
   settings: StartupSettings,
   timers: Timers,
 ): Promise<StartupState> {
   const { bootstrap, runtime } = settings
+  if (restoreSetting !== undefined) await directory.storeRecord(restoreSettingKey, restoreSetting)
   if (stored === undefined) {
     if (bootstrap === undefined || settings.clusterId !== undefined)
       return initializeForJoin(directory, messenger, nodeId, settings)
@@ -269,6 +299,8 @@ async function initializeForJoin(
   checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
   messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
   await checkIdNotInUse(map, messenger)
+  if (map.restore !== undefined && settings.bootstrap?.restoreFrom === undefined)
+    await directory.storeRecord(restoreSettingKey, noSetting)
   const directoryId = randomDirectoryId(runtime)
   const identity: Identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, directoryId }
   await directory.assign(identity, encodeClusterMap(map), [], { kind: 'joining', directoryId })

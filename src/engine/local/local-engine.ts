@@ -49,7 +49,9 @@ const historyBytes = 64 * 1024 * 1024
 const backlogBytes = 256 * 1024 * 1024
 /** As much as the two groups of a small cluster keep for snapshots. */
 const oldVersionBytes = 128 * 1024 * 1024
-const archiveRecordKey = '\0\0archive'
+
+/** The records that a local store keeps beside its state. */
+type OwnRecord = 'archive' | 'restore'
 
 export interface LocalEngineOptions {
   readonly location: string
@@ -59,6 +61,8 @@ export interface LocalEngineOptions {
   readonly runtime: Runtime
   /** The number of shards. If undefined, a new directory gets 64 and an existing one keeps its own. */
   readonly shards: number | undefined
+  /** Marks a new directory as one that a restore must fill. */
+  readonly awaitsRestore?: boolean
   readonly diskReserve?: boolean | DiskReserve | undefined
   readonly cacheBytes: number
   readonly recordCacheBytes: number
@@ -186,6 +190,11 @@ export class LocalEngine implements ReplicaSource {
     return this.#identity
   }
 
+  /** The current revision of each shard. */
+  get revisions(): number[] {
+    return Array.from({ length: this.#identity.shards }, (_, shard) => this.#replica.machine.revisionOf(shard))
+  }
+
   async #open(): Promise<void> {
     const { location } = this
     const { shards: requested } = this.#options
@@ -206,6 +215,7 @@ export class LocalEngine implements ReplicaSource {
     this.#identity = found ?? {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
+      awaitsRestore: this.#options.awaitsRestore ?? false,
     }
     if (found?.version !== localVersion)
       await this.#storeIdentity().catch((error: unknown) => {
@@ -218,7 +228,7 @@ export class LocalEngine implements ReplicaSource {
   #loadMetadata(): void {
     const { machine } = this.#replica
     void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen, machine.clocks, machine.guards.size]
-    for (let shard = 0; shard < this.#identity.shards; shard++) machine.revisionOf(shard)
+    void this.revisions
   }
 
   /** Records that all indexes have their guards. */
@@ -233,19 +243,19 @@ export class LocalEngine implements ReplicaSource {
     await batch.write({ sync: true })
   }
 
-  /** A corrupt record counts as absent, which only makes the archive start a new timeline. */
-  readArchiveRecord(): Uint8Array | undefined {
+  /** A corrupt record counts as absent, which loses no data: an archive starts a new timeline. */
+  readRecord(name: OwnRecord): Uint8Array | undefined {
     try {
-      return readRecord(this.#database, archiveRecordKey)
+      return readRecord(this.#database, `\0\0${name}`)
     } catch (error) {
       if (error instanceof CorruptionError) return undefined
       throw error
     }
   }
 
-  async writeArchiveRecord(record: Uint8Array): Promise<void> {
+  async writeRecord(name: OwnRecord, record: Uint8Array): Promise<void> {
     const batch = new RecordBatch(this.#database.batch())
-    batch.put(archiveRecordKey, record)
+    batch.put(`\0\0${name}`, record)
     await this.#stopUnless(batch.write())
   }
 

@@ -6,6 +6,7 @@ import { localKind, localVersion, localVersions } from '../storage/directory/for
 export const defaultShards = 64
 export const idBytes = 8
 const firstGuardedVersion = 5
+const Flag = { lacksGuards: 1, awaitsRestore: 2 } as const
 
 /** The permanent properties of a local store's data directory. */
 export interface LocalIdentity {
@@ -14,6 +15,8 @@ export interface LocalIdentity {
   readonly id: string
   /** Whether it may have indexes without guards, because a release before format 5 has written it. */
   readonly lacksGuards?: boolean
+  /** Whether the directory was created for a restore, and so is no store until that has ended. */
+  readonly awaitsRestore?: boolean
 }
 
 /** The directory has a format version that this release does not know. Its data need not be corrupt. */
@@ -21,9 +24,10 @@ export class UnknownVersionError extends CorruptionError {
   override readonly name = 'CorruptionError'
 }
 
-export function encodeIdentity({ shards, id, lacksGuards }: LocalIdentity): Uint8Array {
+export function encodeIdentity({ shards, id, lacksGuards, awaitsRestore }: LocalIdentity): Uint8Array {
   const writer = new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex'))
-  return (lacksGuards ? writer.u8(1) : writer).finish()
+  const flags = (lacksGuards ? Flag.lacksGuards : 0) | (awaitsRestore ? Flag.awaitsRestore : 0)
+  return (flags === 0 ? writer : writer.u8(flags)).finish()
 }
 
 /** Decodes the identity of the directory `location`. A new directory has none. */
@@ -42,7 +46,11 @@ export function decodeIdentity(
   if (!localVersions.includes(version))
     throw new UnknownVersionError(`${location} was written by another version of quorate (version ${version})`)
   const identity = { version, shards: reader.varint(), id: Buffer.from(reader.raw(idBytes)).toString('hex') }
-  const lacksGuards = version < firstGuardedVersion || (reader.remaining > 0 && reader.u8() === 1)
+  const flags = version < firstGuardedVersion ? Flag.lacksGuards : reader.remaining > 0 ? reader.u8() : 0
   reader.end()
-  return { ...identity, lacksGuards }
+  return {
+    ...identity,
+    lacksGuards: (flags & Flag.lacksGuards) !== 0,
+    awaitsRestore: (flags & Flag.awaitsRestore) !== 0,
+  }
 }

@@ -52,9 +52,9 @@ export class Restoration {
     return record !== null && record.phase !== RestorePhase.done
   }
 
-  /** The id of the backup whose restore is open, in hexadecimal. */
+  /** The id of the backup whose restore is open or has ended, in hexadecimal. */
   get backupId(): string | undefined {
-    return this.isOpen ? Buffer.from(this.#record!.id, 'latin1').toString('hex') : undefined
+    return this.#record === null ? undefined : Buffer.from(this.#record.id, 'latin1').toString('hex')
   }
 
   /** Whether a restore has ended, so that the group has all keys of the backup. */

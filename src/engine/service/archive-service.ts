@@ -63,7 +63,7 @@ export class ArchiveService {
     const retained = this.#watches.retainHistory(replica, { positions })
     if (retained !== null) return again(retained)
     this.#watches.readers.onPoll(replica, { list: reader, positions, waitMs: 0 })
-    return { revisions }
+    return { revisions, next: machine.restoration.isDone ? machine.restoration.backupId! : '' }
   }
 }
 

@@ -27,7 +27,10 @@ export interface ArchiveRequest {
 export interface ArchivePage {
   /** For `changes`, it is empty if the history lacks some of them. */
   readonly revisions: readonly number[]
-  /** For `entries`, the `from` of the next request. It is empty at the end. */
+  /**
+   * For `entries`, the `from` of the next request, which is empty at the end. For `hold`, the id of the backup that has
+   * filled the group, in hexadecimal, if any has.
+   */
   readonly next: string
   /** Each record is a varint revision and a change (change.ts). */
   readonly records: Uint8Array

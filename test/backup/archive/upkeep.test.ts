@@ -218,6 +218,7 @@ describe('the schedule of an archive', () => {
       source as never,
       { ...systemRuntime, nowMs: () => nowMs, wallClockMs: () => nowMs },
       intervalMs,
+      { samples: [], revisions: undefined, sinceMs: 0 },
     )
     for (let step = 0; step < steps; step++) nowMs += await sampler.step()
     return sampler.queue.map(({ startedAtMs }) => startedAtMs / 1000)
