@@ -39,7 +39,7 @@ function section(name: string, { usage, summary, options, flags = [], examples }
   ])
   return blocks(
     `## quorate ${name}`,
-    codeBlock('text', [`quorate ${name} ${usage}`]),
+    codeBlock('text', [`quorate ${name} ${usage}`.trim()]),
     escapeText(summary),
     table(['flag', ...(hasVariables ? ['variable'] : []), 'description'], rows),
     'Examples:',

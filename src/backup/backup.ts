@@ -52,13 +52,19 @@ export interface BackupPart {
 }
 
 /**
- * What a store knows about the encryption of its archive.
+ * Returns the key with which a store is configured. It is called only by a backup that has no key of its own.
+ *
+ * @internal
+ */
+export type ReadKey = () => EncryptionOptions['encryptionKey'] | undefined
+
+/**
+ * What a store knows about its encryption.
  *
  * @internal
  */
 export interface StoreEncryption {
-  /** The store's own `archive.encryptionKey`. */
-  readonly key: EncryptionOptions['encryptionKey'] | undefined
+  readonly readKey: ReadKey | undefined
   /** Reads the archive record (archive/tenure.ts), which shows the key of another member, or of an earlier run. */
   readRecord(signal: AbortSignal): Promise<Uint8Array | undefined>
 }
@@ -114,7 +120,7 @@ export async function writeBackup(
 /** Resolves to no keys for a backup in clear. */
 async function chooseKeys({ encryptionKey }: BackupOptions, store: StoreEncryption | undefined, signal: AbortSignal) {
   const keys = keysToWrite(
-    withoutUndefined({ encryptionKey: encryptionKey === undefined ? store?.key : encryptionKey }),
+    withoutUndefined({ encryptionKey: encryptionKey === undefined ? store?.readKey?.() : encryptionKey }),
   )
   if (keys.length > 0 || encryptionKey === false) return keys
   const record = await store?.readRecord(signal)

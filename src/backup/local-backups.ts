@@ -28,7 +28,7 @@ import {
   type BackupPart,
   type BackupProgress,
   isRevision,
-  type StoreEncryption,
+  type ReadKey,
   writeBackup,
 } from './backup.js'
 import { GroupBackup } from './group-backup.js'
@@ -43,10 +43,10 @@ export function backupLocal(
   writable: Writable,
   options: BackupOptions,
   runtime: Runtime,
-  key?: StoreEncryption['key'],
+  readKey?: ReadKey,
 ): Promise<BackupProgress> {
   const { id: clusterId, shards } = engine.identity
-  const encryption = { key, readRecord: async () => engine.readRecord('archive') }
+  const encryption = { readKey, readRecord: async () => engine.readRecord('archive') }
   return writeBackup(
     writable,
     { clusterId, shards, encryption, openBackupParts: () => openLocalBackupParts(engine, runtime) },

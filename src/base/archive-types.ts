@@ -5,7 +5,7 @@ import type { S3Options } from './urls.js'
 export interface EncryptionOptions {
   /**
    * 32 random bytes, which may be given in hexadecimal or base64, or false for no encryption. Of several keys, the first
-   * encrypts, and any decrypts. Default: no encryption, except that `backup` uses the key of the store's `archive`.
+   * encrypts, and any decrypts. Default: no encryption, except that `backup` uses the store's configured key.
    */
   readonly encryptionKey?: string | Uint8Array | readonly (string | Uint8Array)[] | false
 }

@@ -12,7 +12,7 @@
 
 import type { Writable } from 'node:stream'
 import { decode } from '@msgpack/msgpack'
-import type { BackupOptions, BackupProgress, StoreEncryption } from '../backup/backup.js'
+import type { BackupOptions, BackupProgress, ReadKey, StoreEncryption } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
@@ -137,12 +137,14 @@ const maxRequestIdLength = 64
  */
 export class Administration {
   readonly #options: AdministrationOptions
+  #encryption: StoreEncryption | undefined
   readonly #backups: ClusterBackups
   readonly #leaders: Leaders
 
   /** @internal */
   constructor(options: AdministrationOptions) {
     this.#options = options
+    this.#encryption = options.encryption
     this.#backups = new ClusterBackups({ ...options, refreshMap: (signal) => options.keeper.latest({ signal }) })
     this.#leaders = new Leaders(options)
   }
@@ -515,8 +517,8 @@ export class Administration {
   /**
    * Writes a point-in-time backup of all keys to a stream, and ends the stream. The cluster keeps serving; callers
    * pause once for a few milliseconds. If the backup contains a write, it also contains every write that was
-   * acknowledged before that write started. The cluster records the time of a complete backup for its metrics. The backup
-   * is encrypted with `encryptionKey`, or else with the key of this node's `archive`.
+   * acknowledged before that write started. The cluster records the time of a complete backup for its metrics. The
+   * backup is encrypted with `encryptionKey`, or else with the key of `open`'s environment or of this node's `archive`.
    *
    * After a failure or an abort, the stream holds an incomplete backup, which `restore` rejects. The call then rejects
    * with the stream's error, the signal's reason, or one of these errors:
@@ -531,9 +533,14 @@ export class Administration {
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
     const checked = checkOptions(backupShapes.backup, options)
-    const totals = await this.#backups.backup(writable, checked, this.#options.encryption)
+    const totals = await this.#backups.backup(writable, checked, this.#encryption)
     await this.#options.lastBackup.record(checked.signal)
     return totals
+  }
+
+  /** @internal Replaces the default key of `backup`. */
+  useBackupKey(readKey: ReadKey): void {
+    this.#encryption &&= { ...this.#encryption, readKey }
   }
 
   /**

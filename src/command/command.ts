@@ -98,7 +98,7 @@ function parse(command: Command, argv: readonly string[]) {
   const { length } = parsed.positionals
   const { more = 0 } = command
   if (length < command.arguments || (more !== true && length > command.arguments + more))
-    throw new InvalidArgumentError(`Expected the arguments ${command.usage}`)
+    throw new InvalidArgumentError(`Expected ${command.usage ? `the arguments ${command.usage}` : 'no arguments'}`)
   const values = Object.entries(parsed.values).map(([name, value]) => [name, [value].flat().join(valueSeparator)])
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
 }
@@ -126,7 +126,7 @@ function describeAll(commands: Commands): string {
 function describeOne(name: string, { usage, summary, options, examples }: Command): string {
   const width = Math.max(0, ...Object.keys(options).map((option) => option.length))
   const lines = Object.entries(options).map(([option, text]) => `  --${option.padEnd(width)}  ${text}`)
-  const parts = [[`quorate ${name} ${usage}`], [summary], lines, examples.map((example) => `  ${example}`)]
+  const parts = [[`quorate ${name} ${usage}`.trim()], [summary], lines, examples.map((example) => `  ${example}`)]
   return parts
     .flatMap((part) => (part.length === 0 ? [] : ['', ...part]))
     .slice(1)

@@ -4,7 +4,7 @@ import { keyVariableIn } from '../backup/archive/settings.js'
 import type { EncryptionOptions } from '../base/archive-types.js'
 import { InvalidArgumentError } from '../base/errors.js'
 
-/** An empty or misnamed variable is an error, because ignoring it would turn the encryption off. */
+/** An empty, undefined or misnamed variable is an error, because ignoring it would turn the encryption off. */
 export function archiveKeysOf(environment: NodeJS.ProcessEnv): string | undefined {
   const { QUORATE_ARCHIVE_KEY: keys, QUORATE_ARCHIVE_KEY_FILE: path } = environment
   if (keys !== undefined && path)

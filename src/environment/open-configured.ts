@@ -33,7 +33,11 @@ export async function openConfigured(
     const options = merged(given, read)
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
-    return (await withStatusServer(httpOf(read), options, () => openAs(role, read, options))).store
+    const { store } = await withStatusServer(httpOf(read), options, () => openAs(role, read, options))
+    // The key is read on demand, because a client that takes no backups may lack the key's file.
+    const backups = 'cluster' in store ? store.cluster : store
+    backups.useBackupKey(() => read.archiveKeys ?? given.archive?.encryptionKey)
+    return store
   } catch (error) {
     if (error instanceof QuorateError) {
       // An uncaught error is printed by its stack.
@@ -50,9 +54,7 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
   const nested = (['jobs', 'limits', 'tuning', 'archive', 'jobStorage'] as const)
     .filter((name) => given[name] !== undefined)
     .map((name) => [name, { ...given[name], ...settings[name] }])
-  const options: StoreOptions = { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
-  // `env` has been read for a key, so one in the process's own environment is not meant for this store.
-  return options.archive ? { ...options, archive: { encryptionKey: false, ...options.archive } } : options
+  return { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {

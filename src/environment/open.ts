@@ -36,7 +36,8 @@ export async function open(rawOptions: OpenOptions = noOptions): Promise<Quorate
     ...options
   } = withAbsoluteArchive(takeOptions(nodeShapes.open, rawOptions))
   const resolved = { ...options, location: absolute(location) }
-  const variables = Object.entries(env).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]]))
+  // A name without a value is kept, because it shows that a key was meant (archive-key.ts).
+  const variables = Object.entries(env).map(([name, value]) => [name, value == null ? undefined : String(value)])
   const openStore = async () => (await load()).openConfigured(resolved, Object.fromEntries(variables))
   return detached(() => openWithin({ signal, timeoutMs }, openStore))
 }

@@ -22,7 +22,7 @@ export async function prepareArchiver(options: ArchiveOptions): Promise<Archiver
 
 /** The read is stale, so that a backup needs no majority of the meta group. */
 export const encryptionOf = (client: KvClient, archive: ArchiveOptions | undefined): StoreEncryption => ({
-  key: archive?.encryptionKey,
+  readKey: () => archive?.encryptionKey,
   readRecord: async (signal) => (await client.readMeta(recordKey, { signal, consistency: 'stale' }))?.value,
 })
 

@@ -5,7 +5,7 @@
 
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
 import type { Observation } from '../backup/archive/sampler.js'
-import type { StoreEncryption } from '../backup/backup.js'
+import type { ReadKey } from '../backup/backup.js'
 import { CorruptionError } from '../base/errors.js'
 import { failureFields } from '../base/notice-fields.js'
 import { withDefaults } from '../base/options/options.js'
@@ -48,7 +48,7 @@ export interface LocalParts {
   readonly locks: ReturnType<typeof createNodeLocks>
   readonly runner: JobRunner
   readonly archiver: Archiver | undefined
-  readonly encryptionKey: StoreEncryption['key']
+  readKey: ReadKey
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
@@ -180,8 +180,8 @@ export function assembleLocal(
     () => engine.close(),
     releaseProcess,
   ]
-  const encryptionKey = options.archive?.encryptionKey
-  return { runtime, engine, kv, locks, runner, archiver, encryptionKey, createClient, stopServing, closers }
+  const readKey = () => options.archive?.encryptionKey
+  return { runtime, engine, kv, locks, runner, archiver, readKey, createClient, stopServing, closers }
 }
 
 function noticesOf({ runtime = systemRuntime, logger }: LocalOptions): Notices {

@@ -13,7 +13,7 @@
 
 import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
-import type { BackupOptions, BackupProgress } from '../backup/backup.js'
+import type { BackupOptions, BackupProgress, ReadKey } from '../backup/backup.js'
 import { backupLocal, checkNoRestoreAwaited, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
@@ -162,8 +162,13 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * await store.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
-    const { engine, runtime, encryptionKey } = this.#parts
-    return backupLocal(engine, writable, checkOptions(backupShapes.backup, options), runtime, encryptionKey)
+    const { engine, runtime, readKey } = this.#parts
+    return backupLocal(engine, writable, checkOptions(backupShapes.backup, options), runtime, readKey)
+  }
+
+  /** @internal Replaces the default key of `backup`. */
+  useBackupKey(readKey: ReadKey): void {
+    this.#parts.readKey = readKey
   }
 
   /**

@@ -1,13 +1,24 @@
 /** Tests encrypted backups: their format, and which key each way of writing or reading one uses. */
 import { createDecipheriv, hkdfSync, randomBytes } from 'node:crypto'
-import { createReadStream, createWriteStream, existsSync, readFileSync } from 'node:fs'
+import { createReadStream, createWriteStream, existsSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { brotliDecompressSync, crc32, gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { Envelope, keyIdOf } from '../../src/backup/archive/envelope.js'
 import { encryptorOf } from '../../src/backup/encrypted-backup.js'
-import { checkLocal, type Node, open, openLocal, openNode, salvageLocal, verifyBackup } from '../../src/index.js'
+import {
+  type BackupOptions,
+  checkLocal,
+  type LocalStore,
+  Node,
+  open,
+  openLocal,
+  openNode,
+  type Quorate,
+  salvageLocal,
+  verifyBackup,
+} from '../../src/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { shell } from '../command/support.js'
@@ -145,6 +156,7 @@ describe('the key of a backup', () => {
     const archive = { to: site.to }
     for (const env of [
       { QUORATE_ARCHIVE_KEY: '' },
+      { QUORATE_ARCHIVE_KEY: undefined },
       { QUORATE_ARCHIVE_KEY_FILE: '' },
       { QUORATE_ARCHIVE_ENCRYPTION_KEY: 'a' },
     ])
@@ -159,10 +171,32 @@ describe('the key of a backup', () => {
       await store.close()
       await expectFailure(salvageLocal(location, createWriteStream(file)), 'INVALID_ARGUMENT')
       expect(await checkLocal(location)).to.include({ isComplete: true })
-      const env = { QUORATE_BOOTSTRAP: 'a', QUORATE_ID: 'a', QUORATE_LISTEN: '127.0.0.1:0' }
-      await using isolated = await open({ location: join(site.directory, 'member'), archive, env })
-      expect(statusOf(isolated as Node)).to.include({ isEncrypted: false })
+      await expectFailure(open({ location, archive, env: {} }), 'INVALID_ARGUMENT', /QUORATE_ARCHIVE_KEY is set/)
+      await using confirmed = await site.open({ encryptionKey: false })
+      await confirmed.kv.put('public', 'value')
+      await confirmed.close()
+      expect(await verifyBackup(site.to)).to.include({ entries: 1 })
     })
+  })
+
+  scenario('comes from the environment of open in every role, even without an archive', async ({ directory }) => {
+    const backUp = (store: Quorate, options?: BackupOptions) =>
+      (store instanceof Node ? store.cluster : (store as LocalStore)).backup(
+        createWriteStream(join(directory, 'file')),
+        options,
+      )
+    const env = { QUORATE_ARCHIVE_KEY: key.toString('hex') }
+    await using local = await open({ location: join(directory, 'local'), env })
+    await using member = await open({
+      location: join(directory, 'member'),
+      env: { ...env, QUORATE_BOOTSTRAP: 'a', QUORATE_ID: 'a', QUORATE_LISTEN: '127.0.0.1:0' },
+    })
+    const seeds = { QUORATE_SEEDS: (member as Node).cluster.nodes()[0]!.address }
+    await using client = await open({ env: { ...env, ...seeds } })
+    for (const store of [local, member, client]) expect(await backUp(store)).to.include({ keyId })
+    await using keyless = await open({ env: { ...seeds, QUORATE_ARCHIVE_KEY_FILE: join(directory, 'missing') } })
+    await expectFailure(backUp(keyless), 'INVALID_ARGUMENT', /QUORATE_ARCHIVE_KEY_FILE cannot be read/)
+    expect(await backUp(keyless, { encryptionKey: other })).to.include({ keyId: otherId })
   })
 
   scenario('comes from the environment for every command', async ({ directory }) => {
@@ -203,7 +237,7 @@ describe('the key of a backup', () => {
 
 describe('an encrypted archive of a cluster that is upgraded from 0.4.0', () => {
   scenario(
-    'stays readable by 0.4.0 until its last member is gone, and then mixes both formats',
+    'is continued by a member of 0.4.0, and mixes both formats once that member is upgraded',
     async (site, context) => {
       const old = await releasedBuild(context, releaseCommits['0.4.0'])
       const source = { from: site.to, encryptionKey: key }
@@ -227,12 +261,22 @@ describe('an encrypted archive of a cluster that is upgraded from 0.4.0', () => 
         expect([...formats()]).to.deep.equal(['1'])
         expect((await old.verifyBackup(source)).entries).to.be.above(0)
         await cluster.stop('c')
-        await cluster.start('c')
-        await until(() => a.status().protocolVersion === 5)
-        await a.kv.put('late', '2')
-        await nextPoint(a)
-        expect([...formats()]).to.deep.equal(['1', '2'])
-        expect(await restoredContent(source)).to.deep.equal(await contentOf(a.kv))
+        const taker = await cluster.start('c', old, { archive })
+        await cluster.stop('a')
+        await taker.kv.put('between', '2')
+        await until(() => statusOf(taker).archiver === 'c', 'the takeover', 60_000)
+        await nextPoint(taker)
+        expect(statusOf(taker)).to.include({ error: null, lastGap: null })
+        expect(await restoredContent(source)).to.deep.equal(await contentOf(taker.kv))
+        await cluster.start('a')
+        await cluster.stop('c')
+        const c = await cluster.start('c', currentBuild, { archive })
+        await until(() => c.status().protocolVersion === 5)
+        await c.kv.put('late', '3')
+        await nextPoint(c)
+        expect([...formats()].sort()).to.deep.equal(['1', '2'])
+        expect(readdirSync(site.to)).to.have.length(1)
+        expect(await restoredContent(source)).to.deep.equal(await contentOf(c.kv))
       })
     },
   )

@@ -63,9 +63,8 @@ export class Envelope {
     if (key === undefined) writer.raw(compressed)
     else {
       const salt = randomBytes(saltBytes)
-      const cipher = createCipheriv('aes-256-gcm', objectKeyOf(key, salt, name, format), nonce).setAAD(
-        Buffer.from(name),
-      )
+      const cipher = createCipheriv('aes-256-gcm', objectKeyOf(key, salt, name, format), nonce)
+      cipher.setAAD(Buffer.from(name))
       writer.raw(salt).raw(cipher.update(compressed)).raw(cipher.final()).raw(cipher.getAuthTag())
     }
     return writer.u32(crc32(writer.view(), crc32(name))).view()
