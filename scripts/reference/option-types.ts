@@ -255,12 +255,16 @@ export interface Administration {
   restore: q.RestoreOptions
   /** The source of `restore` and `verifyBackup` */
   restoreSource: q.RestoreSource
+  /** `verifyBackup` */
+  verifyBackup: q.WaitOptions & q.EncryptionOptions
   /** `verifyArchive` */
   verifyArchive: q.VerifyArchiveOptions
   /** `cluster.check` */
   check: q.CheckOptions
-  /** `checkLocal` and `salvageLocal` */
+  /** `salvageLocal` */
   salvage: q.SalvageOptions
+  /** `checkLocal` */
+  checkLocal: q.CheckLocalOptions
   /** `inspectFolder` */
   directory: q.FolderOptions
   /** `recoverFromQuorumLoss` */

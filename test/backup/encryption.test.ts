@@ -23,6 +23,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { shell } from '../command/support.js'
 import { until } from '../support/conditions.js'
+import { freePorts } from '../support/directories.js'
 import { ProxiedCluster } from '../support/proxied-cluster.js'
 import { currentBuild, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { newSeed } from '../support/seed.js'
@@ -187,11 +188,12 @@ describe('the key of a backup', () => {
       )
     const env = { QUORATE_ARCHIVE_KEY: key.toString('hex') }
     await using local = await open({ location: join(directory, 'local'), env })
+    const address = `127.0.0.1:${(await freePorts(1))[0]}`
     await using member = await open({
       location: join(directory, 'member'),
-      env: { ...env, QUORATE_BOOTSTRAP: 'a', QUORATE_ID: 'a', QUORATE_LISTEN: '127.0.0.1:0' },
+      env: { ...env, QUORATE_BOOTSTRAP: `a=${address}`, QUORATE_ID: 'a' },
     })
-    const seeds = { QUORATE_SEEDS: (member as Node).cluster.nodes()[0]!.address }
+    const seeds = { QUORATE_SEEDS: address }
     await using client = await open({ env: { ...env, ...seeds } })
     for (const store of [local, member, client]) expect(await backUp(store)).to.include({ keyId })
     await using keyless = await open({ env: { ...seeds, QUORATE_ARCHIVE_KEY_FILE: join(directory, 'missing') } })
@@ -214,7 +216,7 @@ describe('the key of a backup', () => {
       quorate backup a --local data; quorate salvage data b; quorate recover member --to c | tail -1
       quorate backup - --local data | gzip | quorate verify -
       quorate restore - --local new <c
-      quorate export - --local new; echo $?; quorate export - --local new --unencrypted
+      quorate export - --local new; echo $?; quorate export - --local new --unencrypted | cat
       quorate backup clear --local data --unencrypted; quorate verify clear; echo $?
       grep -l secret a b c clear
       unset QUORATE_ARCHIVE_KEY_FILE; quorate verify a; echo $?`,

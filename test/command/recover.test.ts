@@ -80,8 +80,10 @@ describe('recovery in place', () => {
       await fill(site, 2)
       const location = site.location('a')
       await append(location, 2, Uint8Array.of(2))
-      const { code, error } = await recover(site, 'a --yes')
-      expect(code).to.equal(0)
+      const { code, out, error } = await recover(site, 'a --yes')
+      // The unreadable log may have had one half of a transaction.
+      expect(code).to.equal(3)
+      expect(out).to.include('in doubt: any transaction')
       expect(error).to.match(/warning: .*group 2 .* is corrupt/)
       expect((await inspectFolder({ location })).missing).to.deep.equal([])
       expect((await (await site.open('a')).kv.put('a', 'in group 1')).revision).to.be.above(2 ** 50)

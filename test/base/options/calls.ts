@@ -206,8 +206,8 @@ export const calls: readonly Call[] = [
   plain('recoverFromQuorumLoss', quorate.recoverFromQuorumLoss, table.recovery, inScratch({})),
   plain('recoverToBackup', quorate.recoverToBackup, table.survivors, (f) => [[noBackup(f)], discard(), {}]),
   plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
-  plain('checkLocal', quorate.checkLocal, table.salvage, (f) => [noBackup(f), {}]),
-  plain('verifyBackup', quorate.verifyBackup, table.wait, (f) => [noBackup(f), {}]),
+  plain('checkLocal', quorate.checkLocal, table.checkLocal, (f) => [noBackup(f), {}]),
+  plain('verifyBackup', quorate.verifyBackup, table.verifyBackup, (f) => [noBackup(f), {}]),
   plain('verifyArchive', quorate.verifyArchive, table.verifyArchive, (f) => [noBackup(f), {}]),
   method(
     'store.backup',

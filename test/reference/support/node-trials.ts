@@ -371,7 +371,7 @@ export const nodeTrials: Trials = {
     samples: () => ({ groups: [[0, 1]] }),
     run: (options) => simulate({}, ({ cluster }) => cluster.check(options)),
   },
-  'checkLocal and salvageLocal': {
+  salvageLocal: {
     samples: () => ({ onFinding: [nothing] }),
     async run(options, f) {
       const location = await useDisk(openLocal, {}, f)
