@@ -11,7 +11,7 @@ const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'
 
 /** The options that select, guard or protect. A call refuses `undefined` for them, so the compiler should too. */
 const strictOptions = [
-  'ArchiveAccess ClearOptions Compare DeletedRange FenceOptions JobStorageOptions LifetimeOptions ListOptions',
+  'ClearOptions Compare DeletedRange FenceOptions JobStorageOptions LifetimeOptions ListOptions',
   'LocksOptions MirrorOptions OutputScanOptions QuorateLevelOptions ScanOptions TcpClient TcpSecurity TxnRequest',
   'EncryptionOptions ViewRange ViewWatchOptions WatchOptions WriteOptions',
 ].flatMap((line) => line.split(' '))
