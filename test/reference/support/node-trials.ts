@@ -157,7 +157,9 @@ async function useS3(options: Options, use: (from: string, s3: Options) => Promi
   expect(outcome, String(outcome)).to.match(/HTTP 403/)
 }
 
-const accessSamples = { encryptionKey: ['ab'.repeat(32)], s3: [{}] }
+const keySamples = { encryptionKey: ['ab'.repeat(32), false] }
+const accessSamples = { ...keySamples, s3: [{}] }
+const backUpFor = (f: Fixture, { encryptionKey = false }: Options) => backUp(f, { encryptionKey })
 const startFrom = (restoreFrom: Options, f: Fixture) => useDisk(openMember, { bootstrap: { restoreFrom } }, f)
 
 const sourceTrial = (use: (source: Options, f: Fixture) => Promise<unknown>): Trials[string] => ({
@@ -360,11 +362,16 @@ export const nodeTrials: Trials = {
         await cluster.removeGroup(2, options)
       }),
   },
-  backup: { run: (options, f) => backUp(f, options) },
+  backup: { samples: () => keySamples, run: (options, f) => backUp(f, options) },
+  verifyBackup: {
+    samples: () => keySamples,
+    run: async (options, f) => verifyBackup(await backUpFor(f, options), options),
+  },
   restore: {
+    samples: () => keySamples,
     async run(options, f) {
       await using store = await openLocal({ location: newPath(f) })
-      await store.restore(await backUp(f), options)
+      await store.restore(await backUpFor(f, options), options)
     },
   },
   'cluster.check': {
@@ -372,19 +379,19 @@ export const nodeTrials: Trials = {
     run: (options) => simulate({}, ({ cluster }) => cluster.check(options)),
   },
   salvageLocal: {
+    samples: () => ({ onFinding: [nothing], ...keySamples }),
+    run: async (options, f) => salvageLocal(await useDisk(openLocal, {}, f), createWriteStream(newPath(f)), options),
+  },
+  checkLocal: {
     samples: () => ({ onFinding: [nothing] }),
-    async run(options, f) {
-      const location = await useDisk(openLocal, {}, f)
-      await checkLocal(location, options)
-      await salvageLocal(location, createWriteStream(newPath(f)), options)
-    },
+    run: async (options, f) => checkLocal(await useDisk(openLocal, {}, f), options),
   },
   inspectFolder: {
     samples: openSamples,
     run: async (options, f) => inspectFolder({ ...options, location: await useDisk(openMember, {}, f) }),
   },
   recoverToBackup: {
-    samples: (f) => ({ temporaryFolder: [newPath(f)] }),
+    samples: (f) => ({ temporaryFolder: [newPath(f)], ...keySamples }),
     run: async (options, f) =>
       recoverToBackup([await useDisk(openMember, {}, f)], createWriteStream(newPath(f)), options),
   },
