@@ -56,5 +56,3 @@ export async function* decrypted(
     yield block
   }
 }
-
-export const refuseClear = (keys: readonly Uint8Array[]): RefusedError => new Envelope(keys).refusal('The backup', '')

@@ -6,7 +6,6 @@
  * 1. The second pass reads the source of the first. A regular file stays open between the two, so renaming another file
  *    over it has no effect. Any other input is copied during the first pass.
  * 2. An input that stalls never delays an abort.
- * 3. A reader that has a key accepts no backup in clear, which anybody could have written.
  */
 
 import { type FileHandle, open, stat } from 'node:fs/promises'
@@ -20,6 +19,7 @@ import { takeOptions } from '../base/options/options.js'
 import { openPipe } from '../base/pipes.js'
 import { whenAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
+import { warnOnce } from '../base/warn-once.js'
 import { checkRestoreSource, keysOf } from './archive/settings.js'
 import { type BackupBlock, badBackup, encryptedStart, readBackup } from './format.js'
 import { backupShapes } from './option-shapes.js'
@@ -198,12 +198,11 @@ export class BackupReader {
       const [isEncrypted, all] = await startsWith(encryptedStart, this.#counted(uncompressed(chunks)))
       const clear = isEncrypted ? (await loadEncryption()).decrypted(all, keys, (id) => (this.keyId = id)) : all
       // An archive has authenticated its objects already.
-      const isForgeable = keys.length > 0 && !isEncrypted && this.point === undefined
-      for await (const block of readBackup(clear)) {
-        // This waits for the first block, so that a file which is no backup at all is reported as such.
-        if (isForgeable) throw (await loadEncryption()).refuseClear(keys)
-        yield block
-      }
+      const isUnauthenticated = keys.length > 0 && !isEncrypted && this.point === undefined
+      yield* readBackup(clear)
+      // A deployment sets its key for all commands, and must still be able to restore the backups of earlier releases.
+      if (isUnauthenticated)
+        warnOnce('QUORATE_ARCHIVE', 'the backup is unencrypted, so the key has not authenticated it')
     } finally {
       // This is not awaited, because the decompressor may be waiting for a stalled input.
       chunks.return().catch(() => {})

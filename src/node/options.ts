@@ -259,7 +259,7 @@ export interface LocalOptions extends DataOptions, OpeningOptions {
    * The backup or archive with which a new store starts. `openLocal` resolves once all keys are restored. Opening
    * the store again continues an interrupted restore, and does not read the file after a finished one. It rejects with
    * InvalidArgumentError if the file cannot be read, with CorruptionError `BAD_BACKUP` if it is corrupt, and with
-   * RefusedError `NOT_EMPTY` if the store has other data. Default: the store starts empty.
+   * RefusedError `NOT_EMPTY` if the store has other data, or was restored with a setting that selects other data. Default: the store starts empty.
    *
    * @example
    * await using store = await openLocal({ location: './data', restoreFrom: './backup' })

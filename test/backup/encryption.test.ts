@@ -123,7 +123,8 @@ describe('the key of a backup', () => {
     expect(await store.backup(createWriteStream(file), { encryptionKey: other })).to.include({ keyId: otherId })
     expect(await store.backup(createWriteStream(file), { encryptionKey: false })).to.not.have.property('keyId')
     expect(await restoredContent(file)).to.deep.equal(content)
-    await expectFailure(verifyBackup(file, { encryptionKey: key }), 'WRONG_KEY', /is unencrypted/)
+    expect(await verifyBackup(file, { encryptionKey: key })).to.not.have.property('keyId')
+    await until(() => /has not authenticated/.test(site.warnings.join()))
     await expectFailure(verify(Buffer.from('no backup')), 'BAD_BACKUP')
     for (const encryptionKey of [undefined, null, '', true, 'hunter2'] as never[]) {
       const { message } = await expectFailure(
@@ -229,7 +230,16 @@ describe('the key of a backup', () => {
       `c: ${named}`,
       `standard input is intact: ${named}`,
     ]
-    lines.push('.* restored', '2', '.*"secret".*', 'clear: 1 entries, \\d+ bytes', '1', 'clear', '1')
+    lines.push(
+      '.* restored',
+      '2',
+      '.*"secret".*',
+      'clear: 1 entries, \\d+ bytes',
+      'clear is intact: .*',
+      '0',
+      'clear',
+      '1',
+    )
     expect(out, error).to.match(new RegExp(`^${lines.join('\n')}\n$`))
     expect(error).to.match(
       new RegExp(`--unencrypted.*is unencrypted.*${keyId}: give that key in QUORATE_ARCHIVE_KEY`, 's'),

@@ -193,8 +193,8 @@ export interface BootstrapOptions {
   /**
    * The backup or archive with which the cluster starts. No node serves a request or is ready until all keys are
    * restored. One initial member with this option is enough; the others learn of the restore from it. A restart
-   * continues an interrupted restore, and does not read the file after a finished one. Default: the cluster starts
-   * empty.
+   * continues an interrupted restore, and does not read the file after a finished one. A changed setting that selects
+   * other data is refused with `NOT_EMPTY`. Default: the cluster starts empty.
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })

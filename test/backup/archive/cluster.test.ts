@@ -182,10 +182,11 @@ describe('the archive of a cluster', () => {
     await until(() => statusOf(cluster.nodes.get(frozen)!).archiver !== frozen)
     const twins = () =>
       segmentsOf(site).filter((one, _, all) => all.some((two) => two !== one && two.sequence === one.sequence))
+    const isLast = ({ writer }: { writer: string }) => writer === segmentsOf(site).at(-1)!.writer
     await until(() => twins().length > 0)
     await nextPoint(other)
     const content = await contentOf(other.kv)
-    const [late, linked] = twins()
+    const [late, linked] = twins().sort((left, right) => Number(isLast(left)) - Number(isLast(right)))
     await cluster.close()
     expect(await verifyArchive(site.to)).to.have.length(1)
     expect(await site.problems()).to.deep.equal([])
@@ -209,9 +210,12 @@ describe('the archive of a cluster', () => {
     }
     await node.kv.put('a', '1')
     await until(() => /archiving to .* fails: the destination is down/.test(node.status().warnings!.join()))
+    const [at, content] = [Date.now(), await contentOf(node.kv)]
+    await node.kv.put('a', '2')
     await nextPoint(node)
     expect(othersPuts[1]).to.match(/probe$/)
-    expect(statusOf(node).lastGap).not.to.equal(null)
+    expect(statusOf(node).lastGap).to.equal(null)
+    expect(await restoredContent({ from: site.to, at })).to.deep.equal(content)
     expect(await restoredContent(site.to)).to.deep.equal(await contentOf(node.kv))
   })
 

@@ -35,9 +35,8 @@ describe('a restore from an archive', () => {
     const last = [...states.keys()].at(-1)!
     expect((await verifyBackup({ from: site.to, at: last - 1 })).pointAtMs).to.be.below(last)
     await expectFailure(verifyBackup({ from: site.to, at: last / 1000 }), 'NO_RESTORE_POINT', /1970.* has points from/)
+    await expectFailure(verifyBackup({ from: site.to, at: last + 3_600_000 }), 'NO_RESTORE_POINT', /ends earlier/)
     expect(site.warnings).to.deep.equal([])
-    await verifyBackup({ from: site.to, at: last + 3_600_000 })
-    expect(site.warnings.join()).to.match(/no restore point near/)
   })
 
   scenario(
@@ -162,16 +161,6 @@ describe('a restore from an archive', () => {
     await expectFailure(verifyBackup({ from: site.to, at: lost.at }), 'BAD_BACKUP', offer)
     expect(await restoredContent({ from: site.to, at: first.at })).to.deep.equal(first.content)
     expect((await verifyArchive(site.to))[0]!.periods.map(({ toMs }) => toMs)).to.deep.equal([first.at])
-  })
-
-  scenario('warns of other timelines, and of a time that has no effect', async (site) => {
-    const { at } = await site.write('real')
-    await site.write('rehearsed', {}, 'rehearsal')
-    for (const time of [Date.now(), at])
-      await (
-        await openLocal({ location: join(site.directory, 'new'), restoreFrom: { from: site.to, at: time } })
-      ).close()
-    expect(site.warnings.join()).to.match(/newest of several timelines.*has been restored already/)
   })
 
   scenario('refuses options that it would ignore', async (site) => {

@@ -92,32 +92,78 @@ describe('the archive of a local store', () => {
     expect(site.warnings.join()).to.match(/the destination is down/)
   })
 
-  scenario('takes a vanished directory for an outage, and says at closing what is not stored', async (site) => {
+  scenario('keeps trying to store its last point while it closes', async (site) => {
+    await using store = await site.open()
+    await nextPoint(store)
+    let failures = 0
+    site.intercept = () => ++failures <= 5 && outage()
+    await store.kv.put('a', '')
+    const content = await contentOf(store.kv)
+    expect(await store.shutdown()).to.deep.equal({ finished: true })
+    expect(await restoredContent(site.to)).to.deep.equal(content)
+  })
+
+  scenario('says at closing what is not stored, and keeps the points of an outage across a restart', async (site) => {
     await using store = await site.open()
     await nextPoint(store)
     await until(() => store.archive!.ageMs > 1000)
     renameSync(site.to, `${site.to}.unmounted`)
     await store.kv.put('a', '')
-    await store.close()
+    const before = await contentOf(store.kv)
+    const { finished, archiveError } = await store.shutdown()
+    const at = Date.now() + 1
+    expect([finished, store.archive!.closeError]).to.deep.equal([false, archiveError])
+    expect(archiveError).to.include('ENOENT')
     expect(site.warnings.join()).to.match(/latest writes may be missing.*ENOENT/)
-    renameSync(`${site.to}.unmounted`, site.to)
-    const { content, status } = await site.write('b')
-    expect(await restoredContent(site.to)).to.deep.equal(content)
-    expect(status).to.include({ lastGap: null, error: null })
-  })
-
-  scenario('does not create a vanished directory again after a restart, but does create another one', async (site) => {
-    await site.write('a')
-    renameSync(site.to, `${site.to}.unmounted`)
-    expect((await site.write('b')).status.error).to.include('Mount its volume')
-    expect(existsSync(site.to)).to.equal(false)
+    await site.write('b')
     renameSync(`${site.to}.unmounted`, site.to)
     const { content, status } = await site.write('c')
+    expect(await restoredContent({ from: site.to, at })).to.deep.equal(before)
     expect(await restoredContent(site.to)).to.deep.equal(content)
-    expect(status).to.include({ lastGap: null, error: null })
-    const to = join(site.directory, 'another')
-    const moved = await site.write('d', { to })
-    expect(await restoredContent(to)).to.deep.equal(moved.content)
+    expect(status).to.include({ error: null }).and.not.have.property('closeError')
+  })
+
+  for (const place of ['is missing', 'is an empty mount point'])
+    scenario(`writes nothing to a destination that ${place}, but does create another one`, async (site) => {
+      await site.write('a')
+      renameSync(site.to, `${site.to}.unmounted`)
+      if (place !== 'is missing') mkdirSync(site.to)
+      for (const key of 'bc') {
+        const warnings = site.warnings.length
+        expect((await site.write(key)).status.closeError).to.include('Mount its volume')
+        await until(() => /archiving has failed.*Mount its volume/.test(site.warnings.slice(warnings).join()))
+      }
+      expect(existsSync(site.to) && site.files()).to.deep.equal(place === 'is missing' ? false : [])
+      renameSync(`${site.to}.unmounted`, site.to)
+      const { content, status } = await site.write('d')
+      expect(await restoredContent(site.to)).to.deep.equal(content)
+      expect(status.error).to.equal(null)
+      const to = join(site.directory, 'another')
+      const moved = await site.write('e', { to })
+      expect(await restoredContent(to)).to.deep.equal(moved.content)
+    })
+
+  scenario('has the writes of earlier runs by the time it has opened', async (site) => {
+    const { at } = await site.write('a')
+    const unarchived = await openLocal({ location: join(site.directory, 'data') })
+    await unarchived.kv.put('b', '').finally(() => unarchived.close())
+    await using store = await site.open()
+    const { lastPointAtMs } = store.archive!
+    expect(lastPointAtMs).to.be.above(at)
+    expect(await restoredContent({ from: site.to, at: lastPointAtMs! })).to.deep.equal(await contentOf(store.kv))
+  })
+
+  scenario('stores changes between two points, so that a small history loses none', async (site) => {
+    await using store = await site.open({ intervalMs: 60_000 })
+    await until(() => store.archive!.lastPointAtMs !== null)
+    const { length } = site.files()
+    await store.kv.put('small', '')
+    await Promise.all([...'ab'].map((key) => store.kv.put(key, randomBytes(900_000))))
+    await until(() => site.files().some((file, at) => at >= length - 1 && file.endsWith('.data')))
+    await store.kv.put('a', 'later')
+    const content = await contentOf(store.kv)
+    await store.close()
+    expect(await restoredContent(site.to)).to.deep.equal(content)
   })
 
   scenario('deletes what has expired, and neither foreign files nor another cluster', async (site) => {
@@ -145,6 +191,8 @@ describe('the archive of a local store', () => {
       const { at } = await site.write('a')
       rmSync(loss === 'one object' ? site.files()[0]! : site.to, { recursive: true })
       mkdirSync(site.to, { recursive: true })
+      if (loss === 'all objects')
+        writeFileSync(/empty file (.*)$/.exec((await site.write('refused')).status.error!)![1]!, '')
       const { content, status } = await site.write('b')
       expect(await restoredContent(site.to)).to.deep.equal(content)
       expect(status.lastGap).to.include({ fromMs: at })
@@ -181,7 +229,9 @@ describe('the archive of a local store', () => {
     const reset = await site.write('d')
     expect(await verifyArchive(site.to)).to.have.length(3)
     expect(await restoredContent({ from: site.to, cluster: timeline })).to.deep.equal(content)
-    expect(await restoredContent(site.to)).to.deep.equal(reset.content)
+    const { message } = await expectFailure(verifyBackup(site.to), 'AMBIGUOUS_ARCHIVE')
+    const cluster = /; (\S+)[^;]*$/.exec(message)![1]!
+    expect(await restoredContent({ from: site.to, cluster })).to.deep.equal(reset.content)
   })
 
   scenario('starts from a directory of 0.3.0, and includes writes without the option', async (site) => {
@@ -210,9 +260,9 @@ describe('the archive of a local store', () => {
 })
 
 describe('the schedule of an archive', () => {
-  async function sampleTimes(intervalMs: number, steps: number, isBusy: boolean): Promise<number[]> {
+  async function sampleFor(intervalMs: number, seconds: number, isBusy: boolean): Promise<Sampler> {
     let nowMs = 0
-    const revisions = () => [isBusy ? nowMs : 0]
+    const revisions = () => Array(64).fill(isBusy ? nowMs : 0)
     const source = { hold: async () => revisions(), takePoint: async () => ({ revisions: revisions() }) }
     const sampler = new Sampler(
       source as never,
@@ -220,18 +270,32 @@ describe('the schedule of an archive', () => {
       intervalMs,
       { samples: [], revisions: undefined, sinceMs: 0 },
     )
-    for (let step = 0; step < steps; step++) nowMs += await sampler.step()
-    return sampler.queue.map(({ startedAtMs }) => startedAtMs / 1000)
+    while (nowMs < 1000 * seconds) nowMs += await sampler.step()
+    return sampler
   }
 
+  const sampleTimes = async (...args: Parameters<typeof sampleFor>) =>
+    (await sampleFor(...args)).queue.map(({ startedAtMs }) => startedAtMs / 1000)
+
+  it('knows until when each remaining point is current, after it has dropped others', async () => {
+    for (const isBusy of [true, false]) {
+      const sampler = await sampleFor(5000, isBusy ? 10_000 : 60_000, isBusy)
+      const [queue, waiting] = [sampler.queue, sampler.waiting()]
+      expect([waiting.length <= 32, waiting.at(-1)!.serial]).to.deep.equal([true, queue.at(-1)!.serial])
+      for (const samples of [queue, waiting])
+        for (let at = 1; at < samples.length; at++)
+          expect(samples[at]!.sinceMs).to.equal(samples[isBusy ? at - 1 : at]!.startedAtMs)
+    }
+  })
+
   it('has a point in each interval with changes, and otherwise in each minute', async () => {
-    expect(await sampleTimes(5000, 3, true)).to.deep.equal([0, 5, 10])
-    expect(await sampleTimes(12_000, 7, true)).to.deep.equal([0, 12, 24])
-    expect(await sampleTimes(5000, 30, false)).to.deep.equal([0, 60, 120])
+    expect(await sampleTimes(5000, 11, true)).to.deep.equal([0, 5, 10])
+    expect(await sampleTimes(12_000, 25, true)).to.deep.equal([0, 12, 24])
+    expect(await sampleTimes(5000, 150, false)).to.deep.equal([0, 60, 120])
   })
 
   it('thins out the points of a long outage evenly', async () => {
-    const times = await sampleTimes(5000, 2000, true)
+    const times = await sampleTimes(5000, 10_000, true)
     expect([times.length, times[0], times.at(-1)]).to.deep.equal([720, 0, 9995])
     expect(Math.max(...times.slice(1).map((time, at) => time - times[at]!))).to.be.at.most(30)
   })
@@ -253,7 +317,7 @@ describe('the schedule of an archive', () => {
       nameOf({ sequence, atMs: sequence, writer: '0'.repeat(12), kind: 'point', base: sequence - 1 })
     const deleted: string[] = []
     const timeline = { names: () => [10, 20, 30, 40].map(point), delete: (name: string) => deleted.push(name) }
-    expect(await prune(timeline as never, { ...newProgress('', '', 0), sequence: 40, keptFrom: 19 }, 35)).to.equal(29)
+    expect(await prune(timeline as never, { ...newProgress('', '', 0), sequence: 40, keptFrom: 19 }, 5)).to.equal(29)
     expect(deleted).to.deep.equal([point(10)])
   })
 })
