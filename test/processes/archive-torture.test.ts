@@ -72,8 +72,8 @@ class Campaign {
 
   countAt(source: Partial<RestoreSource>): Promise<number> {
     return withRestored({ from: this.from, ...source }, async ({ kv }) => {
-      const count = (await kv.view<number>('').get('count'))!.value
-      expect(await kv.count({ prefix: 'orders/' })).to.equal(count)
+      const count = (await kv.view<number>('{shop}').get('count'))!.value
+      expect(await kv.count({ prefix: '{shop}orders/' })).to.equal(count)
       return count
     })
   }

@@ -24,7 +24,7 @@ import {
   originsIn,
   predecessorsIn,
 } from './listing.js'
-import { keysOf, maxDelayMs, maxSilenceMs, timelinePattern } from './settings.js'
+import { keysOf, maxSilenceMs, timelinePattern } from './settings.js'
 import { nameOf, type SegmentInfo, Timeline } from './timeline.js'
 
 /** Two successive points of a line, between which a time lies. One is absent before the first and after the last. */
@@ -115,30 +115,27 @@ function hadBegun({ head, segments }: Listing, atMs: number): boolean {
   return head instanceof Error || head.startedAtMs <= atMs || segments.some((segment) => segment.atMs <= atMs)
 }
 
-/** After a clock has been set back, a time lies in several spans. A jump of the clock is one of them, and a long one. */
+/** After a clock has been set back, a time lies in several spans. A long one may be the jump itself, and gives way. */
 function chooseSpan(points: readonly ListedPoint[], atMs: number): Span {
-  const spans: Span[] = []
+  const times = [Number.NEGATIVE_INFINITY, ...points.map(({ point }) => point.atMs), Number.POSITIVE_INFINITY]
+  const [exact, short, long]: [number[], number[], number[]] = [[], [], []]
   for (let at = 0; at <= points.length; at++) {
-    const [fromMs, toMs] = timesOf([points[at - 1], points[at]])
-    if (fromMs <= atMs && (atMs < toMs || (toMs < fromMs && atMs <= fromMs + maxDelayMs)))
-      spans.push([points[at - 1], points[at]])
+    const [fromMs, toMs] = [times[at]!, times[at + 1]!]
+    if (fromMs === atMs && toMs !== atMs) exact.push(at)
+    else if (fromMs < atMs && atMs < toMs)
+      ((at === points.length ? atMs : toMs) - fromMs <= maxSilenceMs ? short : long).push(at)
   }
-  const exact = spans.filter(([from]) => from?.point.atMs === atMs)
-  const short = spans.filter((span) => {
-    const [fromMs, toMs] = timesOf(span)
-    return (span[1] === undefined ? atMs : toMs) - fromMs <= maxSilenceMs
-  })
-  const best = [exact, short, spans].find(({ length }) => length > 0)!
-  if (best.length === 1) return best[0]!
-  const choices = best.map(([from, to]) => optionFor((from ?? to)!)).join(', or ')
+  const best = [exact, short, long].find(({ length }) => length > 0)!
+  // The clock may also have passed this time after an earlier point, while it was being set back.
+  const closer = times.slice(0, best[0]).findLastIndex((timeMs) => times[best[0]!]! < timeMs && timeMs <= atMs)
+  if (closer >= 0) best.unshift(closer)
+  if (best.length === 1) return [points[best[0]! - 1], points[best[0]!]]
+  const choices = best.map((at) => optionFor(points[Math.max(at - 1, 0)]!)).join(', or ')
   throw new InvalidArgumentError(
     `The clock of the archived store was set back, so ${formatDateMs(atMs)} may mean several moments. Pass the exact time of a point. In the order in which they were taken, these are ${choices}`,
     'AMBIGUOUS_ARCHIVE',
   )
 }
-
-const timesOf = ([from, to]: Span) =>
-  [from?.point.atMs ?? Number.NEGATIVE_INFINITY, to?.point.atMs ?? Number.POSITIVE_INFINITY] as const
 
 /** Resolves to the time up to which a point stands for the store. */
 async function endOf(from: ListedPoint, to: ListedPoint | undefined): Promise<number> {

@@ -210,6 +210,7 @@ describe('the archive of a cluster', () => {
     }
     await node.kv.put('a', '1')
     await until(() => /archiving to .* fails: the destination is down/.test(node.status().warnings!.join()))
+    await until(() => statusOf(node).ageMs > 3000)
     const [at, content] = [Date.now(), await contentOf(node.kv)]
     await node.kv.put('a', '2')
     await nextPoint(node)

@@ -179,6 +179,17 @@ describe('the times of an archive', () => {
       await expectFailure(verifyBackup({ from: site.to, at }), 'AMBIGUOUS_ARCHIVE', /was set back/)
     })
 
+  scenario(
+    'are refused for a run whose clock was in the past, and whose points may therefore be later',
+    async (site) => {
+      const before = await run(site, 'a', { days: -2 })
+      await run(site, 'b', { days: -20 * 365 })
+      await run(site, 'c')
+      const source = { from: site.to, at: Date.now() - dayMs }
+      await expectFailure(verifyBackup(source), 'AMBIGUOUS_ARCHIVE', new RegExp(iso(before.at)))
+    },
+  )
+
   scenario('do not cover what a running clock skips, and are refused where it repeats them', async (site) => {
     const runtime = clock(0)
     const archive = { to: site.to, intervalMs: 100 }

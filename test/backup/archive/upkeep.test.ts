@@ -170,7 +170,7 @@ describe('the archive of a local store', () => {
     await site.write('other', {}, 'other')
     const kept = site.files()
     const { at } = await site.write('first')
-    const { clusterId: cluster } = await verifyBackup(site.to)
+    const cluster = (await verifyArchive(site.to))[1]!.clusterId
     const oldest = site.files().find((file) => !kept.includes(file))!
     for (const file of [`${oldest}.bak`, join(dirname(oldest), '../notes.txt'), join(site.to, 'monday')]) {
       writeFileSync(file, '')

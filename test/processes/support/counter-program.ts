@@ -38,7 +38,7 @@ const store = options.isMember
   ? await openNode({ ...common, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: { restoreFrom }, thread: false })
   : await openLocal({ ...common, restoreFrom })
 await store.ready()
-const numbers = store.kv.view<number>('')
+const numbers = store.kv.view<number>('{shop}')
 let count = (await numbers.get('count'))?.value ?? 0
 
 /** A point that began after now has an age below the time since then, on a clock that has not been moved meanwhile. */
