@@ -1,6 +1,7 @@
 /** The package's main entry point. It contains only re-exports. */
 
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
+export type { RestoreKeysOptions, RestoreKeysProgress, RestoreKeysSummary } from './backup/range/types.js'
 export type { BackupInput, BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from './backup/restore.js'
 export type {
   CheckLocalOptions,
@@ -111,6 +112,7 @@ export {
   inspectFolder,
   recoverFromQuorumLoss,
   recoverToBackup,
+  restoreKeys,
   salvageLocal,
   verifyArchive,
   verifyBackup,

@@ -253,6 +253,10 @@ export interface Administration {
   backup: q.BackupOptions
   /** `restore` */
   restore: q.RestoreOptions
+  /** `restoreKeys` */
+  restoreKeys: q.RestoreKeysOptions & Pick<q.ClearOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>
+  /** `restoreKeys` with keys of several parts */
+  restoreParts: q.RestoreKeysOptions & Pick<q.ViewClearOptions<q.KeyParts>, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>
   /** The source of `restore` and `verifyBackup` */
   restoreSource: q.RestoreSource
   /** `verifyBackup` */

@@ -2,8 +2,10 @@
 import {
   anything,
   boolean,
+  bytes,
   callback,
   defined,
+  keyBound,
   nested,
   number,
   required,
@@ -12,6 +14,7 @@ import {
   time,
   waitShape,
 } from '../base/options/option-kinds.js'
+import { deletedRange } from '../kv/option-shapes.js'
 import { s3 } from '../objects/option-shapes.js'
 
 // The key is checked where it is used, because the message about a wrong kind repeats the value.
@@ -40,10 +43,22 @@ export const restoreFrom = {
   expected: 'a string, or an object with `from`',
 } as const
 
+const restoreKeys = shape({
+  ...waitShape,
+  onProgress: callback,
+  dryRun: defined(boolean),
+  onlyMissing: defined(boolean),
+  keepExpired: boolean,
+  resetIndexes: boolean,
+  encryptionKey,
+})
+
 export const backupShapes = {
   backup: shape({ ...waitShape, onProgress: callback, encryptionKey }),
   restore: shape({ ...waitShape, onProgress: callback, keepExpired: boolean, encryptionKey }),
   verifyBackup: shape({ ...waitShape, encryptionKey }),
+  restoreKeys: shape({ ...restoreKeys, ...deletedRange(bytes) }),
+  restoreParts: shape({ ...restoreKeys, ...deletedRange(keyBound) }),
   verifyArchive: shape({ ...waitShape, cluster: string, ...archiveAccess }),
   checkLocal: shape({ ...waitShape, onProgress: callback, onFinding: callback }),
   salvage: shape({ ...waitShape, onProgress: callback, onFinding: callback, encryptionKey }),

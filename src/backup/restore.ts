@@ -175,7 +175,7 @@ export async function restoreBackup(
 }
 
 /** One of two clocks is wrong if a backup lies in the future. Its age is then unknown, and so are its expired keys. */
-function checkNotInFuture(takenAtMs: number, nowMs: number): void {
+export function checkNotInFuture(takenAtMs: number, nowMs: number): void {
   if (takenAtMs <= nowMs + maxClockSkewMs) return
   throw new RefusedError(
     'WRONG_CLOCK',
@@ -193,7 +193,12 @@ function afterAge(entry: SavedEntry, ageMs: number): SavedEntry | null {
   return { ...entry, expiry: Math.max(entry.expiry - ageMs, 0) }
 }
 
-async function verify(reader: BackupReader, isRepeated: boolean): Promise<VerifiedBackup> {
+/** Reads the whole backup. `visit` gets its entries before they are known to be complete. */
+export async function verify(
+  reader: BackupReader,
+  isRepeated: boolean,
+  visit?: (entries: readonly SavedEntry[]) => Promise<void>,
+): Promise<VerifiedBackup> {
   let head: BackupHead | undefined
   let end: BackupEnd | undefined
   let hasTtls = false
@@ -201,6 +206,7 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     if (block.kind === 'head') head = { ...block.head, id: Uint8Array.from(block.head.id) }
     else if (block.kind === 'end') end = block.end
     else hasTtls ||= block.entries.some(({ expiry }) => typeof expiry === 'number')
+    if (block.kind === 'entries') await visit?.(block.entries)
   }
   const { bytes, point, keyId } = reader
   const summary = {

@@ -69,8 +69,9 @@ export async function openClient(
 export async function withClient<Result>(
   cliOptions: CliOptions,
   run: (node: Node) => Promise<Result>,
+  limits: Partial<Limits> = {},
 ): Promise<Result> {
-  const node = await openClient(cliOptions, timeoutOf(cliOptions))
+  const node = await openClient(cliOptions, { ...timeoutOf(cliOptions), limits })
   return run(node).finally(() => node.close())
 }
 
@@ -108,10 +109,14 @@ export function checkStoreOptions({ seeds, local, transport }: CliOptions): void
 }
 
 /** Runs a function with the `kv` of the cluster or local store that the options name, and then closes it. */
-export async function withKv<Result>(cliOptions: CliOptions, run: (kv: Store) => Promise<Result>): Promise<Result> {
+export async function withKv<Result>(
+  cliOptions: CliOptions,
+  run: (kv: Store) => Promise<Result>,
+  limits: Partial<Limits> = {},
+): Promise<Result> {
   const { local } = cliOptions
   checkStoreOptions(cliOptions)
-  if (local === undefined) return withClient(cliOptions, ({ kv }) => run(kv))
-  const store = await openExistingLocal(local)
+  if (local === undefined) return withClient(cliOptions, ({ kv }) => run(kv), limits)
+  const store = await openExistingLocal(local, { limits })
   return run(store.kv).finally(() => store.close())
 }

@@ -24,6 +24,7 @@ import { withFlags } from './flag-names.js'
 import { interruptible } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
 import { countOf } from './terminal.js'
+import { describeChanges, keyFlags, keyOptions, restoreRange, selectsKeys } from './transfer/restore-keys.js'
 
 const archiveOptions = {
   at: 'of an archive, use the last restore point up to this time, such as 2026-12-31T09:41:00Z',
@@ -39,24 +40,31 @@ const describeExpired = ({ expired, takenAtMs }: RestoreSummary) =>
 
 export const restore: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Restores a backup or an archive, from a path or s3://, into a new cluster of any size.',
+  summary:
+    'Restores a backup or an archive, from a path or s3://, into a new cluster, or some of its keys into a running one.',
   options: {
     ...storeOptions,
     ...archiveOptions,
     'keep-expired': 'also restore the keys that have expired since the backup, with the TTLs that they had then',
+    ...keyOptions,
   },
-  flags: ['keep-expired'],
+  flags: ['keep-expired', ...keyFlags],
   arguments: 1,
   examples: [
     'quorate restore ./monday --seeds 127.0.0.1:8001',
     'cat monday.gz | quorate restore - --local ./new-data',
     'quorate restore s3://backups/shop --at 2026-12-31T09:41:00Z --local ./before',
+    "quorate restore ./monday --prefix '{acme}/' --dry-run --seeds 127.0.0.1:7001",
   ],
   run: async ([file], cliOptions) => {
     checkStoreOptions(cliOptions)
     const { local } = cliOptions
     const timeout = timeoutOf(cliOptions)
     const { name, input, encryption } = await inputOf(file!, cliOptions)
+    if (selectsKeys(cliOptions)) {
+      const done = await restoreRange(input, cliOptions, encryption)
+      return `${name}: ${describeChanges(done, cliOptions)}, ${describeOrigin(done)}${describeExpired(done)}`
+    }
     const done = await interruptible('signal', async (signal) => {
       const options = { ...timeout, ...encryption, signal, keepExpired: cliOptions['keep-expired'] !== undefined }
       if (local !== undefined) return restoreLocal(resolve(local), input, options)

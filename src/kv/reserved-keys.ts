@@ -1,5 +1,8 @@
 /** The key prefixes that have a meaning for the store itself, and therefore special rules for restricted clients. */
 
+/** Locks, fences, the records of jobs and indexes are stored here. They are valid only in the store that wrote them. */
+export const ownPrefix = 'quorate/'
+
 /**
  * The prefix of the records of jobs. No restricted client writes there, because a node runs a job that it finds there,
  * with access to the node's own files.

@@ -2,19 +2,25 @@
 
 import { Stream, type Writable } from 'node:stream'
 import { backupShapes } from '../backup/option-shapes.js'
+import type { RestoreKeysOptions, RestoreKeysSummary } from '../backup/range/types.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { CheckLocalOptions, SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
 import type { EncryptionOptions, TimelineReport, VerifyArchiveOptions } from '../base/archive-types.js'
 import { onDemand } from '../base/on-demand.js'
-import { string } from '../base/options/option-kinds.js'
+import { fullStore, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { clusterShapes } from '../cluster/option-shapes.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
 import type { RecoverToBackupOptions, RecoverySummary } from '../cluster/survivors/summary.js'
-import type { WaitOptions } from '../kv/kv.js'
+import type { KeyLike, WaitOptions } from '../kv/kv.js'
+import type { Store } from '../kv/store.js'
+import type { View, ViewClearOptions } from '../kv/view.js'
+import { declarationOf } from '../kv/views/declaration.js'
+import type { Bounds } from '../kv/views/key-parts.js'
 import { absolute, absoluteUnlessUrl, withAbsoluteLocation } from './absolute-paths.js'
 
 const loadRestore = onDemand(() => import('../backup/restore.js'))
+const loadRange = onDemand(() => import('../backup/range/restore-keys.js'))
 const loadArchive = onDemand(() => import('../backup/archive/verify.js'))
 const loadSalvage = onDemand(() => import('../backup/salvage/salvage.js'))
 const loadRecovery = onDemand(() => import('../cluster/recovery.js'))
@@ -43,6 +49,44 @@ export async function verifyBackup(
   deferError(input)
   const source = absoluteUnlessUrl(input)
   return (await loadRestore()).verifyBackup(source, checked)
+}
+
+/**
+ * Makes a range of keys in a running store equal to that of a backup, or of an archive at a time. `target` is the `kv`
+ * of a member, a client or a local store, or one of its views. The range is given as for `clear`, and is by default the
+ * whole view. The indexes that a view declares stay usable throughout.
+ *
+ * The call verifies the backup first, and writes only the differences. It is not atomic, but can be repeated after any
+ * failure. It leaves keys that have a lease, and never overwrites a put that happens after its comparison.
+ *
+ * @throws InvalidArgumentError if the range includes keys of locks or queues, if a prefix without bounds ends in a
+ * letter or digit, or if an archive lacks `at`.
+ * @throws RefusedError `NOTHING_TO_RESTORE` if the backup has no unexpired key in the range, or `INDEX_MISMATCH` if the
+ * call would bypass an index without `resetIndexes`.
+ * @throws UniqueIndexError if a restored value would be a duplicate.
+ * @throws CorruptionError `BAD_BACKUP` if the backup is corrupt or incomplete.
+ * @throws UnavailableError `INDEX_NOT_READY` if an index of the view is not built, or `TIMEOUT` after `timeoutMs`.
+ * @example
+ * import { createWriteStream } from 'node:fs'
+ *
+ * await store.kv.put('carts/ada', 'tea')
+ * await store.backup(createWriteStream('./monday'))
+ * await store.kv.delete('carts/ada')
+ * const { added } = await restoreKeys(store.kv, './monday', { prefix: 'carts/' })
+ */
+export async function restoreKeys<Value, Key = KeyLike, Indexes = unknown, Input = Value>(
+  target: Store | View<Value, Key, Indexes, Input>,
+  input: RestoreInput,
+  options?: RestoreKeysOptions & Pick<ViewClearOptions<NoInfer<Key>>, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>,
+): Promise<RestoreKeysSummary> {
+  checkSurplus('restoreKeys', 3, arguments)
+  deferError(input)
+  const view = declarationOf(target)
+  if (view === undefined) checkArgument('target', target, fullStore)
+  const shape = view?.format.hasParts ? backupShapes.restoreParts : backupShapes.restoreKeys
+  const checked = takeOptions<RestoreKeysOptions & Bounds>(shape, options)
+  const source = absoluteUnlessUrl(input)
+  return (await loadRange()).restoreKeys(target, source, checked)
 }
 
 /**

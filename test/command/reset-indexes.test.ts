@@ -1,7 +1,7 @@
 /** Tests how the reset of indexes by an import affects a build that is running. */
 import { expect } from 'chai'
-import { resetIndexes } from '../../src/command/transfer/indexes.js'
 import { openLocal } from '../../src/index.js'
+import { resetIndexes } from '../../src/kv/views/stored-indexes.js'
 import { withTempDirectory } from '../support/directories.js'
 
 describe('the reset of indexes by an import', () => {
@@ -11,7 +11,7 @@ describe('the reset of indexes by an import', () => {
       await Promise.all(Array.from({ length: 1000 }, (_, at) => store.kv.put(`n/${at}`, `${at}`)))
       let reset: Promise<void> | undefined
       const view = store.kv.view<number>('n/').withIndex('value', (value) => {
-        reset ??= resetIndexes(store.kv, Buffer.from('n/'), {})
+        reset ??= resetIndexes(store.kv, 'n/', {})
         return value
       })
       expect(await view.buildIndexes().catch(({ code }) => code)).to.equal('INDEX_NOT_READY')

@@ -60,6 +60,7 @@ const cases: readonly Case[] = [
   ...onBoth('backup NEW --unencrypted', / entries/),
   [`restore backup --local NEW --keep-expired ${timeout}`, / entries/],
   [`restore backup --seeds EMPTY --transport tcp.mjs ${timeout}`, / entries/],
+  ...onBoth('restore backup --prefix shop/ --range {"lt":"b"} --dry-run --only-missing --reset-indexes', /1 unchanged/),
   ['verify backup', / entries/],
   ['restore archive --at NOW --cluster ARCHIVED --local NEW', / as of /],
   ['verify archive --at NOW --cluster ARCHIVED', / as of /],

@@ -36,6 +36,8 @@ const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
   'kv.clear': deletion,
   'view.clear with keys of several parts': deletion,
   'db.clear': deletion,
+  restoreKeys: [...deletion, 'dryRun', 'onlyMissing'],
+  'restoreKeys with keys of several parts': [...deletion, 'dryRun', 'onlyMissing'],
   'toKv with a view': deletion,
 }
 

@@ -20,6 +20,7 @@ const allowed: readonly Case[] = [
   ['scan shop/', /^shop\/a\ttea\n/],
   ['watch shop/', /^put\tshop\/b/],
   ['import rows.csv --key id --prefix shop/rows/', /2 keys imported/],
+  ['restore backup --prefix shop/ --only-missing', /0 keys added, 0 changed, 0 deleted, 2 unchanged/],
   ['lock free --key-prefix shop/locks/ -- true', /^$/],
   ['locks --key-prefix shop/locks/', /^held\n/],
   ['indexes shop/', /^shop\/items\/ {2}name /],

@@ -9,6 +9,7 @@ import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { maxTtlMs } from '../../kv/codec/expiry.js'
 import { defaultLimits } from '../../kv/limits.js'
+import { ownPrefix } from '../../kv/reserved-keys.js'
 import { arrayStart, skipSpace } from '../../mapreduce/formats/json-scan.js'
 import { heapExcess, measureJson, safeBytes } from '../../mapreduce/formats/record-size.js'
 import { toJson } from '../data.js'
@@ -19,8 +20,6 @@ export interface Entry {
   readonly ttlMs?: number | undefined
 }
 
-/** Locks, fences, the records of jobs and indexes are stored here. They are valid only in the store that wrote them. */
-export const ownPrefix = 'quorate/'
 /** `scan --json` prints the last two. Its output can be imported, but a write cannot set them. */
 const fields = ['key', 'value', 'ttlMs', 'version', 'revision']
 const csvAdvice = 'for CSV, name the column with the keys in --key'

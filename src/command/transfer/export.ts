@@ -21,17 +21,19 @@ import { signalOf, unlessAborted } from '../../base/signals.js'
 import type { SavedEntry } from '../../kv/codec/saved-entry.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { defaultLimits } from '../../kv/limits.js'
+import { isCatalogName, ownPrefix } from '../../kv/reserved-keys.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { Store } from '../../kv/store.js'
+import { describeView } from '../../kv/views/catalog.js'
 import { chunksOf } from '../../kv/views/chunks.js'
+import { viewPrefixOf } from '../../kv/views/index-layout.js'
 import { isAttemptKey } from '../../queue/records.js'
 import { backUp, isStandardOutput, writeOutput } from '../backup.js'
 import { checkStoreOptions, storeOptions, withKv } from '../client.js'
 import type { Command } from '../command.js'
 import { type CliOptions, timeoutOf } from '../options.js'
 import { countOf, showProgress, warn } from '../terminal.js'
-import { formatEntry, isOwnKey, ownPrefix } from './entry-lines.js'
-import { describeView, listIndexedViews, viewOfCatalog } from './indexes.js'
+import { formatEntry, isOwnKey } from './entry-lines.js'
 
 export const exportKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
@@ -105,9 +107,10 @@ async function* backupBlocks(backup: AsyncIterable<Uint8Array>): Blocks {
 }
 
 async function* snapshotBlocks(kv: Store, prefix: Buffer, selection: Selection, wait: WaitOptions): Blocks {
+  const { indexedViewsIn } = await import('../../kv/views/stored-indexes.js')
   const snapshot = (await kv.snapshot({ prefix, ...wait })) as OpenSnapshot
   try {
-    for (const view of await listIndexedViews(kv, prefix, wait)) selection.noteIndexes(view)
+    for (const view of (await indexedViewsIn(kv, { prefix }, wait)).keys()) selection.noteIndexes(view)
     for await (const entries of chunksOf(
       snapshot.scan(wait),
       blockBytes,
@@ -156,8 +159,8 @@ class Selection {
   lineOf({ key, value, expiry }: SavedEntry): string {
     const prefix = this.#prefix
     if (isOwnKey(key)) {
-      const view = viewOfCatalog(key)
-      if (view !== undefined) this.noteIndexes(view)
+      const name = toLatin1(key)
+      if (isCatalogName(name)) this.noteIndexes(viewPrefixOf(name))
       return ''
     }
     // A TTL of 0 has run out, although the key has not been deleted yet.
@@ -171,9 +174,9 @@ class Selection {
     return `${formatEntry({ key, value, ttlMs: expiry })}\n`
   }
 
-  noteIndexes(view: Uint8Array): void {
-    if (commonLength(view, this.#prefix) === Math.min(view.length, this.#prefix.length))
-      this.#indexedViews.add(describeView(view))
+  noteIndexes(view: string): void {
+    const prefix = toLatin1(this.#prefix)
+    if (view.startsWith(prefix) || prefix.startsWith(view)) this.#indexedViews.add(describeView(view))
   }
 
   warnings(): string[] {

@@ -13,6 +13,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
 import { defaultLimits } from '../../kv/limits.js'
+import { ownPrefix } from '../../kv/reserved-keys.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
 import { defineJob, type InputRecord } from '../../mapreduce/api/job.js'
 import type { CsvReadOptions } from '../../mapreduce/formats/csv.js'
@@ -25,7 +26,7 @@ import { TimeSlice } from '../../mapreduce/util/time-slice.js'
 import { withFlags } from '../flag-names.js'
 import { inputOptions } from '../jobs/job-input.js'
 import { countOf, showProgress, warn } from '../terminal.js'
-import { checkLineSize, type Entry, isOwnKey, limitAdvice, ownPrefix, parseEntry } from './entry-lines.js'
+import { checkLineSize, type Entry, isOwnKey, limitAdvice, parseEntry } from './entry-lines.js'
 
 export interface ImportInputOptions {
   readonly files: Extract<JobInput, { readonly kind: 'files' }>
@@ -99,16 +100,16 @@ export class ImportInput {
     })
   }
 
-  /** Returns those of the prefixes that a key of the input starts with. */
-  async usedPrefixes(prefixes: readonly Uint8Array[]): Promise<Uint8Array[]> {
-    const unused = new Set(prefixes.map(toLatin1))
+  /** Returns those of the prefixes, which are Latin-1 strings, that a key of the input starts with. */
+  async usedPrefixes(prefixes: readonly string[]): Promise<string[]> {
+    const unused = new Set(prefixes)
     const lengths = new Set(prefixes.map(({ length }) => length))
     if (unused.size > 0)
       await this.#eachGroup((key) => {
         const name = toLatin1(key)
         for (const length of lengths) unused.delete(name.slice(0, length))
       })
-    return prefixes.filter((prefix) => !unused.has(toLatin1(prefix)))
+    return prefixes.filter((prefix) => !unused.has(prefix))
   }
 
   close(): void {

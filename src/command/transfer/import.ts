@@ -15,6 +15,7 @@ import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals, unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../kv/kv.js'
 import { defaultLimits, type Limits, limitsOf } from '../../kv/limits.js'
+import { describeView } from '../../kv/views/catalog.js'
 import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
 import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from '../client.js'
@@ -24,7 +25,6 @@ import { inputOf, inputOptions } from '../jobs/job-input.js'
 import { type CliOptions, integerOption, timeoutOf } from '../options.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import type { ImportInput, ImportInputOptions } from './import-input.js'
-import { describeView, listIndexedViews, resetIndexes } from './indexes.js'
 
 /** The client sends the writes of one tick as one request for each group. */
 const batchKeys = 2000
@@ -124,7 +124,9 @@ async function openStore(
 async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
   const { commonPrefix } = input
   if (commonPrefix === undefined) return
-  const affectedViews = async () => input.usedPrefixes(await listIndexedViews(kv, commonPrefix, { signal }))
+  const { indexedViewsIn, resetIndexes } = await import('../../kv/views/stored-indexes.js')
+  const affectedViews = async () =>
+    input.usedPrefixes([...(await indexedViewsIn(kv, { prefix: commonPrefix }, { signal })).keys()])
   const views = await affectedViews()
   if (views.length > 0 && !mayReset)
     throw new InvalidArgumentError(

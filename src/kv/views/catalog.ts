@@ -8,8 +8,9 @@
  * 3. Only records gain fields: a process keeps unknown fields of a record, but not those of the catalog.
  */
 
-import { asBuffer } from '../../base/bytes.js'
+import { asBuffer, fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { printableKey } from '../../base/printable.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyValue } from '../kv.js'
 
@@ -79,6 +80,9 @@ const isCurrent = (record: IndexRecord): boolean => isLive(record) || record.fai
 
 export const isSameKind = (one: IndexKind, other: IndexKind): boolean =>
   one.name === other.name && one.isUnique === other.isUnique && one.isMulti === other.isMulti
+
+/** `prefix` is a Latin-1 string. */
+export const describeView = (prefix: string): string => `the view ${printableKey(fromLatin1(prefix))}`
 
 export function describeIndex(view: string, { name, isUnique }: IndexKind): string {
   return `${isUnique ? 'unique ' : ''}index ${JSON.stringify(name)} of the view ${JSON.stringify(view)}`

@@ -243,7 +243,9 @@ class IndexBuild {
       }
       if (record.resetId === index.resetId) return record
       this.hasFailedElsewhere = record.failures !== index.failures
-      const event = this.hasFailedElsewhere ? 'was marked as failed by another process' : 'was reset by an import'
+      const event = this.hasFailedElsewhere
+        ? 'was marked as failed by another process'
+        : 'was reset by an import or a restore'
       throw this.#set.notReadyError(index, `${event} while it was being built: call \`buildIndexes()\` again`)
     })
   }

@@ -9,6 +9,7 @@ import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
 import type { LifetimeOptions } from '../kv.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
+import type { IndexKind } from './catalog.js'
 import { describeParts } from './format.js'
 import { listedName } from './index-layout.js'
 import type { IndexSet, MaintainedIndex, Positions } from './index-set.js'
@@ -38,7 +39,11 @@ export async function addEntry(
   attempt.put(keyOfEntry(entry), fromLatin1(set.relativeName(name)), expiry)
 }
 
-function duplicateError(set: IndexSet, { index, indexKey, name }: IndexEntry, holder: Uint8Array): UniqueIndexError {
+export function duplicateError(
+  set: IndexSet,
+  { index, indexKey, name }: Pick<IndexEntry, 'indexKey' | 'name'> & { readonly index: IndexKind },
+  holder: Uint8Array,
+): UniqueIndexError {
   const [first, second] = [holder, fromLatin1(name)].map((key) => set.format.describeKey(key))
   return new UniqueIndexError(
     `The ${set.describe(index)} has ${describeParts(indexKey)} for the key ${first}, so the key ${second} cannot have it too`,

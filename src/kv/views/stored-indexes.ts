@@ -1,6 +1,6 @@
 /**
- * Lists, guards and deletes the indexes in a store. None of it needs the application's functions, so commands can use
- * it too.
+ * Lists, guards, resets and deletes the indexes in a store. None of it needs the application's functions, so commands
+ * can use it too.
  *
  * Invariants:
  * 1. An entry is deleted only in a transaction that has seen that it does not count, or that its index is dropped.
@@ -9,6 +9,8 @@
  */
 
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { QuorateError } from '../../base/errors.js'
+import { runtimeOf } from '../../base/runtime.js'
 import { rangeOf } from '../calls/ranges.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import { textRangeOf } from '../footprint.js'
@@ -23,6 +25,7 @@ import {
   currentRecords,
   emptyCatalog,
   type IndexRecord,
+  isLive,
   isSameRecord,
   parseCatalog,
   withFields,
@@ -30,7 +33,7 @@ import {
 import { cacheCatalog } from './catalog-cache.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
 import { liftGuard } from './guards.js'
-import { baseOf, entriesOf, listedName, progressKeyOf, viewPrefixOf } from './index-layout.js'
+import { baseOf, entriesOf, listedName, progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 
 /** An index as operators see it. */
 export interface IndexSummary {
@@ -81,6 +84,42 @@ function viewOf(name: string): { readonly root: string | undefined; readonly end
   if (separatorAt < 0) return { root: undefined, end: `${name}\0` }
   const stem = name.slice(0, separatorAt)
   return { root: `${stem}\0`, end: `${stem}\x01` }
+}
+
+/** Resolves to the catalogs of the views that have indexes and can have keys in a range, by the views' prefixes. */
+export async function indexedViewsIn(kv: KV, range: ScanOptions, wait: WaitOptions): Promise<Map<string, Catalog>> {
+  const views = new Map<string, Catalog>()
+  const add = (entry: KeyValue | undefined) => {
+    const catalog = parseCatalog(entry) ?? emptyCatalog
+    if (currentRecords(catalog).length > 0) views.set(viewPrefixOf(toLatin1(entry!.key)), catalog)
+  }
+  // A view that begins before the range has a prefix of its first key. A restricted client may not read all of those,
+  // and their guards then refuse its writes.
+  const [first = ''] = toLatin1(rangeOf(range).gte).split('\0')
+  const enclosing = Array.from(first, (_, at) =>
+    kv.get(fromLatin1(rootOf(first.slice(0, at + 1))), wait).catch((error: unknown) => {
+      if (error instanceof QuorateError && ['KEY_TOO_LARGE', 'NOT_ALLOWED'].includes(error.code)) return undefined
+      throw error
+    }),
+  )
+  for (const entry of await Promise.all(enclosing)) add(entry)
+  for await (const { entry } of listCatalogs(kv, range, wait)) add(entry)
+  return views
+}
+
+/**
+ * Makes the indexes of a view fail, so that its values can be written without their entries. The new `resetId` also
+ * ends a build that has already passed some keys.
+ */
+export async function resetIndexes(kv: KV, view: string, wait: WaitOptions): Promise<void> {
+  const resetId = asBuffer(runtimeOf(kv).randomBytes(16)).toString('hex')
+  const fields = { state: 'dropping', failure: 'an import or a restore has written the view', resetId } as const
+  const reset = (entry: KeyValue | undefined) => {
+    const catalog = parseCatalog(entry) ?? emptyCatalog
+    return entry && JSON.stringify(withFields(catalog, catalog.indexes.filter(isLive), fields))
+  }
+  await kv.update(fromLatin1(rootOf(view)), reset, wait)
+  await liftGuard(kv, rootOf(view), wait)
 }
 
 /** Guards every view that has a catalog, and changes no key. A guard that is not needed is lifted when a put meets it. */

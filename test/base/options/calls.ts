@@ -208,6 +208,8 @@ export const calls: readonly Call[] = [
   plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
   plain('checkLocal', quorate.checkLocal, table.checkLocal, (f) => [noBackup(f), {}]),
   plain('verifyBackup', quorate.verifyBackup, table.verifyBackup, (f) => [noBackup(f), {}]),
+  plain('restoreKeys', quorate.restoreKeys, table.restoreKeys, (f) => [f.store.kv, noBackup(f), { prefix: 'a/' }]),
+  plain('parts.restoreKeys', quorate.restoreKeys, table.restoreParts, (f) => [f.parts, noBackup(f), {}]),
   plain('verifyArchive', quorate.verifyArchive, table.verifyArchive, (f) => [noBackup(f), {}]),
   method(
     'store.backup',

@@ -1,8 +1,7 @@
 /** Indexes when releases differ, builds fail and views are deleted, on a model store in simulated time. */
 import { expect } from 'chai'
-import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
-import { listIndexes } from '../../../src/kv/views/stored-indexes.js'
+import { listIndexes, resetIndexes } from '../../../src/kv/views/stored-indexes.js'
 import { simulate } from '../../queue/support/simulation.js'
 import { bypassing, collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 
@@ -133,7 +132,7 @@ describe('an empty view', () => {
 describe('a unique index that is not built', () => {
   const events: Record<string, (kv: Store) => Promise<unknown>> = {
     'a clear and a load': (kv) => kv.clear({ prefix: 'n/' }).then(() => kv.view('n/').put('first', 1)),
-    'an import': (kv) => resetIndexes(kv, Buffer.from('n/'), {}).then(() => kv.view('n/').put('loaded', 7)),
+    'an import': (kv) => resetIndexes(kv, 'n/', {}).then(() => kv.view('n/').put('loaded', 7)),
     'a drop': (kv) => newOf(kv).dropIndex('value'),
     'a repair that has found a duplicate': async (kv) => {
       await bypassing(kv, 'n/', () => kv.view('n/').put('copy', 1))

@@ -6,12 +6,11 @@
 import { expect } from 'chai'
 import { z } from 'zod'
 import { fromLatin1 } from '../../../src/base/bytes.js'
-import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { currentRecords, emptyCatalog, type IndexRecord, parseCatalog } from '../../../src/kv/views/catalog.js'
 import { uniquePositionOf } from '../../../src/kv/views/index-function.js'
 import { baseOf, rootOf } from '../../../src/kv/views/index-layout.js'
-import { listIndexes } from '../../../src/kv/views/stored-indexes.js'
+import { listIndexes, resetIndexes } from '../../../src/kv/views/stored-indexes.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { fc } from '../../support/fast-check.js'
 import { type Build, releaseCommits, releasedBuild } from '../../support/released-build.js'
@@ -219,7 +218,7 @@ class Application {
 
   async import(step: Step): Promise<void> {
     const { model } = this
-    await resetIndexes(this.#kv, Buffer.from(prefix), {})
+    await resetIndexes(this.#kv, prefix, {})
     const built = fields.filter((field) => model.states[field] === 'ready')
     model.fail(built, 'ok')
     await this.plain(step)

@@ -19,6 +19,7 @@ import {
   openNode,
   recoverFromQuorumLoss,
   recoverToBackup,
+  restoreKeys,
   type Store,
   salvageLocal,
   toArray,
@@ -35,7 +36,7 @@ import { memoryDatabases } from '../../support/memory-database.js'
 import { credentials } from '../../support/s3-server.js'
 import { withWarnings } from '../../support/warnings.js'
 import { ownJobs, runJob } from './job-trials.js'
-import { each, minuteMs, newName, newPath, nothing, type Options, type Trials } from './trial.js'
+import { each, minuteMs, newName, newPath, nothing, type Options, type Trial, type Trials } from './trial.js'
 
 /** Writes, reads, scans and watches a key. */
 async function useStore({ kv }: { readonly kv: Store }): Promise<void> {
@@ -98,6 +99,18 @@ async function backUp(f: Fixture, options?: Options): Promise<string> {
   const path = newPath(f)
   await f.node.cluster.backup(createWriteStream(path), options)
   return path
+}
+
+/** The samples must select `key`. */
+function rangeTrial(viewOf: (view: Options) => Options, key: unknown, samples: Record<string, unknown[]>): Trial {
+  return {
+    samples: () => samples,
+    async run(options, f) {
+      const view = viewOf(f.node.kv.view(`${newName()}/`))
+      await view.put(key, 1)
+      await restoreKeys(view, await backUp(f), options)
+    },
+  }
 }
 
 const withBackup = async (options: Options, f: Fixture) =>
@@ -374,6 +387,12 @@ export const nodeTrials: Trials = {
       await store.restore(await backUpFor(f, options), options)
     },
   },
+  restoreKeys: rangeTrial((view) => view, 'b/', { prefix: ['b/'], ...each('gt gte', 'a'), ...each('lt lte', 'c') }),
+  'restoreKeys with keys of several parts': rangeTrial((view) => view.withKeyParts(), ['b'], {
+    prefix: [['b']],
+    ...each('gt gte', ['a']),
+    ...each('lt lte', ['c']),
+  }),
   'cluster.check': {
     samples: () => ({ groups: [[0, 1]] }),
     run: (options) => simulate({}, ({ cluster }) => cluster.check(options)),
