@@ -11,15 +11,19 @@ export interface S3Credentials {
   readonly sessionToken?: string | undefined
 }
 
-/** How to reach Amazon S3, or a service with its API. */
+/**
+ * How to reach Amazon S3, or a service with its API. It needs the package `@aws-sdk/client-s3`. A profile is read only
+ * if neither `credentials` nor the environment provides keys.
+ */
 export interface S3Options {
-  /** The URL of the service. Default: `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or Amazon S3 in `region`. */
+  /** The URL of the service. Default: `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the profile's, or Amazon's. */
   readonly endpoint?: string | undefined
-  /** The region of the bucket. Default: `AWS_REGION`, `AWS_DEFAULT_REGION`, or `us-east-1`. */
+  /** The region of the bucket. Default: `AWS_REGION`, `AWS_DEFAULT_REGION`, the profile's, or `us-east-1`. */
   readonly region?: string | undefined
   /**
    * Credentials, or a function that returns them, such as a provider of the AWS SDK. Its result is used for a minute,
-   * or until the service refuses it. Default: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
+   * or until the service refuses it. Default: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`,
+   * or else the profile or role that the AWS SDK finds.
    */
   readonly credentials?: S3Credentials | (() => S3Credentials | Promise<S3Credentials>) | undefined
 }

@@ -6,10 +6,12 @@
 
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
+import { isUrl } from '../base/urls.js'
 import { findMissingJobs } from '../node/check-values.js'
 import { type LocalStore, openLocal } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import { localTuning, nodeShapes } from '../node/option-shapes.js'
+import { withVariables } from '../objects/s3-settings.js'
 import { ConfiguredTransport } from './configured-transport.js'
 import { roleOf, type StoreRole } from './roles.js'
 import { SettingReader } from './setting-reader.js'
@@ -30,7 +32,7 @@ export async function openConfigured(
     if (/^(?:true|false)$/i.test(`${read.text('bootstrap')}`))
       throw read.invalid('bootstrap', 'a list of the initial members, such as a=10.0.0.1:7000')
     if (read.usesTcp && read.text('seeds')?.includes('=')) throw read.invalid('seeds', 'addresses without ids')
-    const options = merged(given, read)
+    const options = withAwsVariables(merged(given, read), environment, role)
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
     const { store } = await withStatusServer(httpOf(read), options, () => openAs(role, read, options))
@@ -55,6 +57,16 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
     .filter((name) => given[name] !== undefined)
     .map((name) => [name, { ...given[name], ...settings[name] }])
   return { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
+}
+
+function withAwsVariables(options: StoreOptions, environment: NodeJS.ProcessEnv, role: StoreRole): StoreOptions {
+  const { archive, jobStorage } = options
+  const s3 = role !== 'client' && isUrl(archive?.to) && withVariables(environment, archive!.s3)
+  return {
+    ...options,
+    ...(s3 && { archive: { ...archive!, s3 } }),
+    ...withoutUndefined({ jobStorage: withVariables(environment, jobStorage, true) }),
+  }
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {

@@ -10,6 +10,7 @@ import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
 import type { ClientOptions, MemberOptions } from '../node/options.js'
+import { withVariables } from '../objects/s3-settings.js'
 import type { BootstrapOptions, ClusterNode } from '../shard/map/cluster-map.js'
 import { checkNodeId } from '../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
@@ -176,7 +177,7 @@ export function restoreFromOf(read: SettingReader, archive: MemberOptions['archi
     cluster: read.text('restore-cluster'),
     keepExpired: read.boolean('restore-keep-expired') || undefined,
     encryptionKey: read.archiveKeys ?? archive?.encryptionKey,
-    s3: from.startsWith('s3://') ? archive?.s3 : undefined,
+    s3: from.startsWith('s3://') ? withVariables(read.environment, archive?.s3) : undefined,
   })
   return Object.keys(rest).length === 0 ? from : { from, ...rest }
 }

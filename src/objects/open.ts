@@ -7,7 +7,13 @@ import type { ObjectStore } from './object-store.js'
 
 export const loadS3 = onDemand(() => import('./s3.js'))
 
-/** It sends no request. `retryMs` is how long a request to S3 is repeated after transient failures. */
+/**
+ * It sends no request to S3. `retryMs` is how long a request is repeated after transient failures.
+ * @throws InvalidArgumentError; QuorateError `NOT_INSTALLED` without the AWS SDK
+ */
 export async function openObjectStore(location: string, s3?: S3Options, retryMs?: number): Promise<ObjectStore> {
-  return isUrl(location) ? new (await loadS3()).S3Store(location, s3, retryMs) : new DirectoryStore(resolve(location))
+  if (!isUrl(location)) return new DirectoryStore(resolve(location))
+  const store = new (await loadS3()).S3Store(location, s3, retryMs)
+  await store.prepare()
+  return store
 }

@@ -1,61 +1,118 @@
 /**
- * S3Client signs and sends the requests for one bucket, retries them, and turns failures into errors.
+ * S3Client runs the AWS SDK's commands for one bucket. It loads and configures the SDK, gets credentials, repeats
+ * requests, and turns failures into errors.
  *
  * Invariants:
- * 1. It contacts only the endpoint, and follows no redirect.
- * 2. Every body is sent with its checksums, so the service confirms only what has arrived intact.
- * 3. An error contains neither credentials nor a request, even if the service echoes them.
+ * 1. Only this file loads the SDK, which is an optional peer dependency.
+ * 2. The SDK sends each command once. The retries here are limited by time, and also cover a response's body.
+ * 3. Neither an error nor its cause contains credentials, even if the service echoes them.
  */
-import { createHash, subtle } from 'node:crypto'
-import { request as httpRequest, type IncomingHttpHeaders } from 'node:http'
-import { request as httpsRequest } from 'node:https'
-import { AwsV4Signer } from 'aws4fetch'
+import http from 'node:http'
+import https from 'node:https'
+import type * as Sdk from '@aws-sdk/client-s3'
 import { isError, messageOf, QuorateError, RefusedError, UnavailableError } from '../base/errors.js'
-import { backoff, jitter, retry } from '../base/retry.js'
-import { formatDateMs, keepProcessAlive, systemRuntime as runtime } from '../base/runtime.js'
-import { unlessAborted } from '../base/signals.js'
+import { backoff, hedge, jitter, retry } from '../base/retry.js'
+import { keepProcessAlive, systemRuntime as runtime } from '../base/runtime.js'
+import { type LinkedSignal, linkSignals, unlessAborted } from '../base/signals.js'
 import type { S3Credentials } from '../base/urls.js'
 import { overdue, waitAtMost } from '../base/waiting.js'
-import { checkCredentials, type S3Settings } from './s3-settings.js'
+import { amazonEndpoint, checkCredentials, defaultRegion, noCredentials, type S3Settings } from './s3-settings.js'
 
-export interface S3Request {
-  readonly method: 'GET' | 'HEAD' | 'PUT' | 'POST' | 'DELETE'
-  readonly key: string
-  readonly query?: Readonly<Record<string, string>>
-  readonly headers?: Readonly<Record<string, string>>
-  readonly body?: Uint8Array
-  /** The root element of a complete response. S3 may send the status 200 before it knows that it will fail. */
-  readonly result?: string
-  /** The error codes that the caller handles itself. */
-  readonly tolerated?: readonly string[]
+export interface S3Request<Output, Result, Code> {
+  /** The method and the key, for messages. */
+  readonly subject: readonly [string, string]
+  readonly call: (send: Sdk.S3Client['send'], sdk: typeof Sdk, Bucket: string) => Promise<Output>
+  /** Checks the output and reads its body. */
+  readonly read: (output: Output) => Result | Promise<Result>
+  /** Whether a response should begin soon, and a second copy of the request is cheap and harmless. */
+  readonly isQuick?: boolean
+  /** The error codes that `send` resolves to. */
+  readonly tolerated?: readonly Code[]
 }
 
-export interface S3Response {
-  readonly headers: IncomingHttpHeaders
-  readonly body: Buffer
-  /** Set if the request has failed in a tolerated way. */
-  readonly errorCode?: string
+interface Service {
+  readonly region: string
+  readonly endpoint: string | undefined
+  readonly credentials: NonNullable<S3Settings['credentials']>
 }
 
-type HttpResponse = S3Response & { readonly status: number }
+interface Session {
+  readonly s3: Sdk.S3Client
+  readonly origin: string
+  readonly credentials: S3Credentials
+}
 
-/** How long a connection, or the function that returns credentials, may be silent. */
-const silenceMs = 30_000
+/** The SDK adds these fields to its errors. */
+type Failure = Error & {
+  readonly Code?: string
+  readonly $metadata?: { readonly httpStatusCode?: number; readonly clockSkewCorrected?: boolean }
+  readonly $response?: RawResponse
+}
+
+interface RawResponse {
+  readonly statusCode: number
+  readonly headers: Readonly<Record<string, string>>
+  /** The status as the service sent it. The SDK turns a 200 into a 503 if its body is any error. */
+  sentStatus?: number
+}
+
+/** A middleware with these options sees the signed request and the raw response. */
+export const innermost = { step: 'deserialize', priority: 'low' } as const
+
+/** How long a connection, or a source of credentials, may be silent. */
+export const silenceMs = 30_000
+/** Amazon advises repeating a small request after this time. */
+const hedgeMs = 2000
 const credentialsKeepMs = 60_000
-const maxResponseBytes = 256 * 1024 * 1024
+const prepareTimeoutMs = 5000
 const transientCodes: ReadonlySet<string> = new Set([
   ...['InternalError', 'SlowDown', 'ServiceUnavailable', 'RequestTimeout', 'OperationAborted'],
   ...['BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch'],
 ])
-const transientStatuses: ReadonlySet<number> = new Set([408, 429, 500, 502, 503, 504])
 
-// Node.js compiles this class at its first use, which would otherwise stall a running store.
-void Headers
+let loading: Promise<typeof Sdk> | undefined
+
+function loadSdk(): Promise<typeof Sdk> {
+  // Bundlers accept a missing package only if `catch` follows the import directly.
+  loading ??= import('@aws-sdk/client-s3').catch((cause) => {
+    loading = undefined
+    const message = 'S3 needs the AWS SDK, which cannot be loaded: run `npm install @aws-sdk/client-s3`'
+    throw new QuorateError('NOT_INSTALLED', message, false, { cause })
+  })
+  return loading
+}
+
+function createClient(sdk: typeof Sdk, config: Sdk.S3ClientConfig): Sdk.S3Client {
+  // The SDK announces the end of its support for Node.js 20 in every process, and has only this switch.
+  const name = 'AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED'
+  const isUnset = process.env[name] === undefined
+  if (isUnset) process.env[name] = 'true'
+  try {
+    // The mode `auto`, which a profile may set, would contact the metadata service.
+    return new sdk.S3Client({ defaultsMode: 'standard', ...config })
+  } finally {
+    if (isUnset) delete process.env[name]
+  }
+}
+
+/** Lets the SDK complete the settings from a profile or a role. */
+async function findService(sdk: typeof Sdk, { region, endpoint, credentials }: S3Settings): Promise<Service> {
+  if (credentials !== undefined) return { region: region!, endpoint, credentials }
+  const regionOfProfile = () => createClient(sdk, {}).config.region()
+  region ??= await regionOfProfile().catch(() => defaultRegion)
+  const { config } = createClient(sdk, { region })
+  endpoint ??= await config.serviceConfiguredEndpoint?.()
+  return { region, endpoint, credentials: () => config.credentials() }
+}
 
 export class S3Client {
   readonly #settings: S3Settings
   readonly #retryMs: number
-  #cached: { readonly credentials: S3Credentials; readonly untilMs: number } | undefined
+  #service: Service | undefined
+  /** The last session, which is used until `#renewAtMs`. */
+  #session: Session | undefined
+  #renewAtMs = 0
+  #renewing: Promise<Session> | undefined
 
   /** `retryMs` is how long a request is repeated after transient failures. */
   constructor(settings: S3Settings, retryMs: number) {
@@ -63,8 +120,19 @@ export class S3Client {
     this.#retryMs = retryMs
   }
 
-  /** Rejects with UnavailableError, RefusedError `NOT_ALLOWED`, or `STORAGE_FAILED` for any other refusal. */
-  send(request: S3Request, signal: AbortSignal): Promise<S3Response> {
+  /** Rejects with `NOT_INSTALLED` or `UNAUTHENTICATED`, but not because of an outage. It does not contact S3. */
+  async prepare(): Promise<void> {
+    await loadSdk()
+    if (this.#settings.credentials !== undefined || this.#session !== undefined) return
+    const found = this.#renew().catch((error) => error instanceof UnavailableError || Promise.reject(error))
+    await waitAtMost(runtime, prepareTimeoutMs, found)
+  }
+
+  /** Rejects as `prepare` does, with UnavailableError, with RefusedError `NOT_ALLOWED`, or with `STORAGE_FAILED`. */
+  send<Output, Result, const Code extends string = never>(
+    request: S3Request<Output, Result, Code>,
+    signal: AbortSignal,
+  ): Promise<Result | Code> {
     const delayMs = (retries: number) => jitter(runtime, backoff(retries, 100, 4000), 0.5, 1)
     // The time counts from the first failure, which a silent connection takes long to show.
     let deadlineMs: number | undefined
@@ -73,107 +141,139 @@ export class S3Client {
       if (runtime.nowMs() >= deadlineMs) throw error
     }
     const options = { runtime, idempotent: true, delayMs, onTransient, signal }
-    return retry(options, () => this.#attempt(request, signal)).finally(keepProcessAlive())
+    return retry(options, () => unlessAborted(this.#attempt(request, signal), signal)).finally(keepProcessAlive())
   }
 
-  async #attempt(request: S3Request, signal: AbortSignal): Promise<S3Response> {
-    const cached = this.#cached && this.#cached.untilMs > runtime.nowMs() ? this.#cached.credentials : undefined
-    const credentials = cached ?? (await unlessAborted(this.#fetchCredentials(), signal))
-    const { url, headers } = await this.#sign(request, credentials)
-    const subject = `${request.method} s3://${this.#settings.bucket}/${request.key || request.query?.['prefix'] || ''}`
-    const response = await exchange(url, { ...request, headers }, signal).catch((error: NodeJS.ErrnoException) => {
+  async #attempt<Output, Result, Code extends string>(
+    request: S3Request<Output, Result, Code>,
+    signal: AbortSignal,
+    isRepeated = false,
+  ): Promise<Result | Code> {
+    const isKept = runtime.nowMs() < this.#renewAtMs
+    const session = isKept ? this.#session! : await this.#renew()
+    try {
+      return await this.#exchange(session, request, signal)
+    } catch (thrown) {
       signal.throwIfAborted()
-      throw new UnavailableError(`${subject} got no response from ${url.origin}: ${messageOf(error) || error.code}`)
-    })
-    const { status, body } = response
-    if (status < 300 && (request.result === undefined || body.includes(`</${request.result}>`))) return response
-    const errorCode = textOf(body.toString(), 'Code') ?? ''
-    if (request.tolerated?.includes(errorCode)) return { ...response, errorCode }
-    const message = `${subject} failed: ${describeFailure(response, credentials)}`
-    if (status === 401 || status === 403 || errorCode === 'ExpiredToken') {
-      this.#cached = undefined
-      if (cached !== undefined) return this.#attempt(request, signal)
-      throw new RefusedError('NOT_ALLOWED', message)
+      if (thrown instanceof QuorateError) throw thrown
+      const failure = thrown as Failure
+      const code = failure.$metadata?.httpStatusCode === 501 ? 'NotImplemented' : failure.Code
+      if (request.tolerated?.includes(code as Code)) return code as Code
+      const [method, key] = request.subject
+      const error = errorOf(`${method} s3://${this.#settings.bucket}/${key}`, failure, session)
+      if (!(error instanceof RefusedError)) throw error
+      this.#renewAtMs = 0
+      this.#service = undefined
+      if (isRepeated || !(isKept || failure.$metadata?.clockSkewCorrected)) throw error
+      return this.#attempt(request, signal, true)
     }
-    if (transientStatuses.has(status) || transientCodes.has(errorCode) || (status < 300 && errorCode === ''))
-      throw new UnavailableError(message)
-    throw new QuorateError('STORAGE_FAILED', message, false)
   }
 
-  async #fetchCredentials(): Promise<S3Credentials> {
-    const { credentials: source } = this.#settings
-    if (typeof source !== 'function') return source
-    const result = await waitAtMost(runtime, silenceMs, (async () => source())()).catch((error: unknown) => {
-      // Its message may quote the secret, as that of `JSON.parse` does.
-      throw new UnavailableError(`The function \`s3.credentials\` threw ${isError(error) ? error.name : 'a value'}`)
+  /** The first copy stays in flight beside the second, so a service that is always slow still works. */
+  async #exchange<Output, Result>({ s3 }: Session, request: S3Request<Output, Result, string>, signal: AbortSignal) {
+    const sdk = await loadSdk()
+    const copies = new Set<LinkedSignal>()
+    const start = async () => {
+      const copy = linkSignals([signal])
+      copies.add(copy)
+      const send = (command: Sdk.GetObjectCommand) => {
+        command.middlewareStack.add((next) => (args) => next(args).then(keepStatus), innermost)
+        return s3.send(command, { abortSignal: copy.signal })
+      }
+      return { copy, output: await request.call(send as Sdk.S3Client['send'], sdk, this.#settings.bucket) }
+    }
+    try {
+      const { copy, output } = (await (request.isQuick ? hedge(runtime, hedgeMs, [1, 2], start) : start()))!
+      const result = await request.read(output)
+      // Its connection stays open for the next request.
+      copy.release()
+      copies.delete(copy)
+      return result
+    } finally {
+      for (const copy of copies) copy.abort()
+    }
+  }
+
+  #renew(): Promise<Session> {
+    this.#renewing ??= this.#openSession().finally(() => {
+      this.#renewing = undefined
     })
-    if (result === overdue) throw new UnavailableError(`The function \`s3.credentials\` took over ${silenceMs} ms`)
-    this.#cached = { credentials: checkCredentials(result), untilMs: runtime.nowMs() + credentialsKeepMs }
-    return this.#cached.credentials
+    return this.#renewing
   }
 
-  async #sign({ method, key, query = {}, headers, body }: S3Request, { sessionToken, ...keys }: S3Credentials) {
-    const { bucketUrl, region } = this.#settings
-    const search = Object.entries(query).map(([name, value]) => `${name}=${encode(value)}`)
-    const sha256 = Buffer.from(await subtle.digest('SHA-256', body ?? new Uint8Array(0))).toString('hex')
-    // A bucket with Object Lock requires the MD5.
-    const md5 = body && { 'content-md5': createHash('md5').update(body).digest('base64') }
-    const signed = await new AwsV4Signer({
-      ...keys,
-      ...(sessionToken && { sessionToken }),
-      method,
-      url: `${bucketUrl}/${key.split('/').map(encode).join('/')}?${search.join('&')}`,
-      headers: { ...headers, ...md5, 'x-amz-content-sha256': sha256 },
-      service: 's3',
+  async #openSession(): Promise<Session> {
+    const sdk = await loadSdk()
+    const { region, endpoint, credentials } = await this.#lookUp(sdk)
+    const s3 = createClient(sdk, {
       region,
-      datetime: formatDateMs(runtime.wallClockMs()).replace(/[:-]|\.\d+/g, ''),
-    }).sign()
-    return { url: signed.url, headers: Object.fromEntries(signed.headers) }
+      ...(endpoint !== undefined && { endpoint, useFipsEndpoint: false, useDualstackEndpoint: false }),
+      forcePathStyle: endpoint !== undefined && endpoint !== amazonEndpoint(region),
+      credentials: { ...credentials } as never,
+      maxAttempts: 1,
+      // Several services refuse the SDK's default checksums. Each body has its MD5 and a signed SHA-256 instead.
+      requestChecksumCalculation: 'WHEN_REQUIRED',
+      responseChecksumValidation: 'WHEN_REQUIRED',
+      expectContinueHeader: false,
+      systemClockOffset: this.#session?.s3.config.systemClockOffset ?? 0,
+      // The shared agents close idle connections, so a client needs no closing.
+      requestHandler: {
+        httpAgent: http.globalAgent,
+        httpsAgent: https.globalAgent,
+        connectionTimeout: silenceMs,
+        socketTimeout: silenceMs,
+      },
+    })
+    this.#session = { s3, origin: new URL(endpoint ?? amazonEndpoint(region)).origin, credentials }
+    this.#renewAtMs = runtime.nowMs() + credentialsKeepMs
+    return this.#session
+  }
+
+  async #lookUp(sdk: typeof Sdk) {
+    const isOwn = this.#settings.credentials !== undefined
+    const source = isOwn ? 'The function `s3.credentials`' : "The AWS SDK's search for credentials"
+    const find = async () => {
+      this.#service ??= await findService(sdk, this.#settings)
+      const { credentials, ...service } = this.#service
+      return { ...service, credentials: typeof credentials === 'function' ? await credentials() : credentials }
+    }
+    const found = await waitAtMost(runtime, silenceMs, find()).catch((error: unknown) => {
+      if (error instanceof QuorateError && error.code === 'UNAUTHENTICATED') throw error
+      // Its message may quote the secret, as that of `JSON.parse` does, so it is not kept as the cause either.
+      const name = isError(error) ? error.name : 'a value'
+      if (!isOwn && name === 'CredentialsProviderError' && this.#session === undefined)
+        throw noCredentials('the AWS SDK has found no usable profile or role')
+      throw new UnavailableError(`${source} threw ${name}`)
+    })
+    if (found === overdue) throw new UnavailableError(`${source} took over ${silenceMs} ms`)
+    return { ...found, credentials: checkCredentials(found.credentials) }
   }
 }
 
-/** Signatures require RFC 3986, which reserves five characters more than `encodeURIComponent`. */
-const encode = (text: string) =>
-  encodeURIComponent(text).replace(/[!'()*]/g, (found) => `%${found.charCodeAt(0).toString(16).toUpperCase()}`)
-
-function exchange(url: URL, { method, headers, body }: S3Request, signal: AbortSignal): Promise<HttpResponse> {
-  return new Promise((resolve, reject) => {
-    const send = url.protocol === 'https:' ? httpsRequest : httpRequest
-    const request = send(url, { method, headers, signal, timeout: silenceMs }, (response) => {
-      const chunks: Buffer[] = []
-      let bytes = 0
-      response.on('error', reject).on('data', (chunk: Buffer) => {
-        chunks.push(chunk)
-        bytes += chunk.length
-        if (bytes > maxResponseBytes) request.destroy(new Error(`the response exceeds ${maxResponseBytes} bytes`))
-      })
-      response.on('end', () =>
-        resolve({ status: response.statusCode!, headers: response.headers, body: Buffer.concat(chunks) }),
-      )
-    })
-    request.on('timeout', () => request.destroy(new Error(`the connection was silent for ${silenceMs} ms`)))
-    request.on('error', reject).end(body)
-  })
+function keepStatus<Result extends { response: unknown }>(result: Result): Result {
+  const response = result.response as RawResponse
+  response.sentStatus = response.statusCode
+  return result
 }
 
-function describeFailure({ status, headers, body }: HttpResponse, credentials: S3Credentials): string {
-  const xml = body.toString()
-  const region = status <= 400 && headers['x-amz-bucket-region']
-  const fallback = status < 300 ? 'the response is incomplete, or not from S3' : undefined
-  let text = [textOf(xml, 'Code') ?? fallback, textOf(xml, 'Message')].filter(Boolean).join(': ')
+function errorOf(subject: string, failure: Failure, { origin, credentials }: Session): QuorateError {
+  const { Code: code, $metadata, $response } = failure
+  const status = $response?.sentStatus ?? $metadata?.httpStatusCode
+  if (status === undefined) {
+    const reason = messageOf(failure) || (failure as NodeJS.ErrnoException).code
+    return new UnavailableError(`${subject} got no response from ${origin}: ${reason}`, undefined, { cause: failure })
+  }
+  const fallback = status < 300 ? 'the response is incomplete, or not from S3' : ''
+  let text = code === undefined ? fallback : `${code}: ${failure.message}`
   for (const secret of Object.values(credentials)) if (secret) text = text.replaceAll(secret, '[hidden]')
-  return `HTTP ${status} ${text.slice(0, 300)}${region ? ` (set AWS_REGION to ${region})` : ''}`.trim()
+  // The SDK's error holds the whole response, in which Amazon repeats the key's id and the token.
+  const cause = Object.assign(new Error(`HTTP ${status} ${text.slice(0, 300)}`.trim()), { status })
+  const region = status <= 400 && $response?.headers['x-amz-bucket-region']
+  const message = `${subject} failed: ${cause.message}${region ? ` (set AWS_REGION to ${region})` : ''}`
+  if (status === 401 || status === 403 || code === 'ExpiredToken')
+    return new RefusedError('NOT_ALLOWED', message, { cause })
+  // Proxies have statuses of their own, such as Cloudflare's 520 and 524.
+  const isTransient =
+    status < 300 ? code === undefined : status === 408 || status === 429 || (status >= 500 && status !== 501)
+  if (isTransient || transientCodes.has(code ?? '')) return new UnavailableError(message, undefined, { cause })
+  return new QuorateError('STORAGE_FAILED', message, false, { cause })
 }
-
-const entities: Readonly<Record<string, string>> = { amp: '&', lt: '<', gt: '>', quot: '"', apos: "'" }
-
-/** Returns the texts of the XML elements with this name. S3's elements with text have no attributes. */
-export function textsOf(xml: string, name: string): string[] {
-  return Array.from(xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, 'g')), ([, text]) =>
-    text!.replace(/&(?:(amp|lt|gt|quot|apos)|#(\d{1,6}|x[\da-fA-F]{1,5}));/g, (_, entity, code) =>
-      entity ? entities[entity]! : String.fromCodePoint(Number(`0${code}`)),
-    ),
-  )
-}
-
-export const textOf = (xml: string, name: string): string | undefined => textsOf(xml, name)[0]

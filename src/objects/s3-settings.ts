@@ -2,26 +2,28 @@
  * Resolves an `s3://` URL, the caller's options and the `AWS_*` variables to the settings of a client.
  *
  * Invariants:
- * 1. Credentials come from the options or the environment. No file and no metadata service is consulted.
+ * 1. If there are credentials here, the settings are complete, so no profile and no metadata service is consulted.
  * 2. No error repeats a value that may contain a secret.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
 import type { S3Credentials, S3Options } from '../base/urls.js'
 
-export interface S3Settings {
+/** The AWS SDK looks up the options that are undefined. */
+export interface S3Settings extends S3Options {
   readonly bucket: string
   /** What follows the bucket in the `s3://` URL. It is taken literally, as the AWS CLI does. */
   readonly key: string
-  /** The HTTP URL of the bucket, without a final slash. */
-  readonly bucketUrl: string
-  readonly region: string
-  readonly credentials: NonNullable<S3Options['credentials']>
 }
 
-const variable = (name: string) => process.env[name]?.trim() || undefined
+export const defaultRegion = 'us-east-1'
 
-/** Throws InvalidArgumentError, with the code `UNAUTHENTICATED` if there are no credentials. */
+export const amazonEndpoint = (region: string): string =>
+  `https://s3.${region}.amazonaws.com${region.startsWith('cn-') ? '.cn' : ''}`
+
+const variable = (env: NodeJS.ProcessEnv, name: string) => env[name]?.trim() || undefined
+
+/** Throws InvalidArgumentError, with the code `UNAUTHENTICATED` for invalid credentials. */
 export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
   const [, bucket, key = ''] = /^s3:\/\/(\w[\w.-]*)(?:\/(.*))?$/is.exec(url) ?? []
   if (bucket === undefined)
@@ -31,38 +33,63 @@ export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
   // HTTP clients and proxies would resolve such parts, and reach another object.
   if (/(?:^|\/)\.\.?(?:\/|$)|^\/|\/\//.test(key) || !key.isWellFormed())
     throw new InvalidArgumentError(`Expected a well-formed name without empty, "." or ".." parts, got ${url}`)
-  const region = options.region ?? variable('AWS_REGION') ?? variable('AWS_DEFAULT_REGION') ?? 'us-east-1'
-  if (!/^[\w-]+$/.test(region))
+  const { credentials: given = keysIn(process.env) } = options
+  const { region, endpoint } = serviceOf(options, process.env, given !== undefined)
+  if (region !== undefined && !/^[\w-]+$/.test(region))
     throw new InvalidArgumentError(`Expected a region such as eu-west-1, got ${JSON.stringify(region)}`)
-  const endpoint = options.endpoint ?? variable('AWS_ENDPOINT_URL_S3') ?? variable('AWS_ENDPOINT_URL')
-  const bucketUrl = endpoint === undefined ? amazonUrl(bucket, region) : `${checkEndpoint(endpoint)}/${bucket}`
-  return { bucket, key, bucketUrl, region, credentials: credentialsOf(options) }
-}
-
-function amazonUrl(bucket: string, region: string): string {
-  const host = `s3.${region}.amazonaws.com${region.startsWith('cn-') ? '.cn' : ''}`
-  // Amazon's certificate does not cover a host name with further dots.
-  return /^[a-z\d-]+$/.test(bucket) ? `https://${bucket}.${host}` : `https://${host}/${bucket}`
-}
-
-function checkEndpoint(endpoint: string): string {
-  if (/^https?:\/\/[^@?#]+$/i.test(endpoint) && URL.canParse(endpoint)) return endpoint.replace(/\/+$/, '')
-  throw new InvalidArgumentError(
-    'Expected the S3 endpoint to begin with https:// or http://, and to have no credentials and no query',
-  )
-}
-
-function credentialsOf({ credentials }: S3Options): S3Settings['credentials'] {
-  if (typeof credentials === 'function') return credentials
-  if (credentials !== undefined) return checkCredentials(credentials)
-  const [accessKeyId, secretAccessKey] = [variable('AWS_ACCESS_KEY_ID'), variable('AWS_SECRET_ACCESS_KEY')]
-  if (accessKeyId === undefined || secretAccessKey === undefined)
+  if (endpoint !== undefined && !(/^https?:\/\/[^@?#]+$/i.test(endpoint) && URL.canParse(endpoint)))
     throw new InvalidArgumentError(
-      'There are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a program pass `s3.credentials` (for jobs, `jobStorage.credentials`). Profiles and instance roles are not looked up',
-      'UNAUTHENTICATED',
+      'Expected the S3 endpoint to begin with https:// or http://, and to have no credentials and no query',
     )
-  return checkCredentials({ accessKeyId, secretAccessKey, sessionToken: variable('AWS_SESSION_TOKEN') })
+  const credentials = given === undefined || typeof given === 'function' ? given : checkCredentials(given)
+  return { bucket, key, region, endpoint: endpoint?.replace(/\/+$/, ''), credentials }
 }
+
+function serviceOf(options: S3Options, env: NodeJS.ProcessEnv, withDefaults: boolean): S3Options {
+  const region = options.region ?? variable(env, 'AWS_REGION') ?? variable(env, 'AWS_DEFAULT_REGION')
+  const endpoint = options.endpoint ?? variable(env, 'AWS_ENDPOINT_URL_S3') ?? variable(env, 'AWS_ENDPOINT_URL')
+  if (!withDefaults) return { region, endpoint }
+  return { region: region ?? defaultRegion, endpoint: endpoint ?? amazonEndpoint(region ?? defaultRegion) }
+}
+
+/** Half of a pair is an error, because the SDK would otherwise act as another identity. */
+function keysIn(env: NodeJS.ProcessEnv): S3Credentials | undefined {
+  const [accessKeyId, secretAccessKey] = [variable(env, 'AWS_ACCESS_KEY_ID'), variable(env, 'AWS_SECRET_ACCESS_KEY')]
+  if (accessKeyId === undefined && secretAccessKey === undefined) return undefined
+  if (accessKeyId === undefined || secretAccessKey === undefined)
+    throw noCredentials('only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set')
+  return checkCredentials({ accessKeyId, secretAccessKey, sessionToken: variable(env, 'AWS_SESSION_TOKEN') })
+}
+
+/**
+ * Returns options that take nothing from `process.env`, unless its `AWS_*` variables equal those of `env`. With
+ * `isLazy`, missing keys are reported by the first request, for a store that may never use S3.
+ */
+export function withVariables<Options extends S3Options>(
+  env: NodeJS.ProcessEnv,
+  options: Options | undefined,
+  isLazy = false,
+): Options | undefined {
+  const differing = Object.keys({ ...env, ...process.env }).find(
+    (name) => name.startsWith('AWS_') && variable(env, name) !== variable(process.env, name),
+  )
+  if (differing === undefined) return options
+  const keys = () => {
+    const found = keysIn(env)
+    if (found !== undefined) return found
+    throw noCredentials(
+      `the option \`env\` has no keys, and the AWS SDK finds profiles and roles only through process.env, where ${differing} differs`,
+    )
+  }
+  const credentials = options?.credentials ?? (isLazy ? keys : keys())
+  return { ...options, ...serviceOf(options ?? {}, env, true), credentials } as Options
+}
+
+export const noCredentials = (reason: string) =>
+  new InvalidArgumentError(
+    `There are no credentials for S3: ${reason}. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a program pass \`s3.credentials\` (for jobs, \`jobStorage.credentials\`)`,
+    'UNAUTHENTICATED',
+  )
 
 /** Returns a plain copy. Throws InvalidArgumentError `UNAUTHENTICATED`. */
 export function checkCredentials(credentials: S3Credentials): S3Credentials {

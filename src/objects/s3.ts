@@ -11,40 +11,47 @@ import { PassThrough, Writable } from 'node:stream'
 import { inBackground } from '../base/background.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { linkSignals, unlessAborted } from '../base/signals.js'
 import type { S3Options } from '../base/urls.js'
 import type { ObjectStore } from './object-store.js'
-import { confirmedEtag, rangeBytes, S3Bucket, unexpected } from './s3-bucket.js'
-import { S3Client, type S3Request, textOf } from './s3-client.js'
+import { confirmedEtag, rangeBytes, S3Bucket, unexpected, withChecksums } from './s3-bucket.js'
+import { S3Client } from './s3-client.js'
 import { type S3Settings, s3SettingsOf } from './s3-settings.js'
 
 const defaultRetryMs = 30_000
 const abortTimeoutMs = 5000
 /** Identifies the upload that has created an object. */
-const uploadHeader = 'x-amz-meta-quorate-upload'
+const uploadMark = 'quorate-upload'
 
-/** S3 allows 10,000 parts of 5 MiB to 5 GiB. These sizes reach over 1 TiB, and are equal for the first 39 GiB. */
+/**
+ * The size of an upload is not known in advance, and a part is held in memory. These sizes stay within Scaleway's 1,000
+ * parts up to 31 GiB, are equal as R2 requires up to 210 GiB, and exceed 1 TiB with Amazon's 10,000 parts.
+ */
 export const partBytes = (earlierParts: number): number =>
-  8 * 1024 * 1024 * 2 ** Math.max(Math.floor((earlierParts - 4250) / 750), 0)
+  32 * 1024 * 1024 * 2 ** Math.max(Math.floor((earlierParts - 6000) / 750), 0)
 
-export const openBucket = (settings: S3Settings): S3Bucket => new S3Bucket(new S3Client(settings, defaultRetryMs))
+export const openBucket = (settings: S3Settings, retryMs = defaultRetryMs): S3Bucket =>
+  new S3Bucket(new S3Client(settings, retryMs))
 
 export class S3Store implements ObjectStore {
   readonly location: string
-  readonly #client: S3Client
   readonly #bucket: S3Bucket
   readonly #prefix: string
 
-  constructor(url: string, options?: S3Options, retryMs = defaultRetryMs) {
+  constructor(url: string, options?: S3Options, retryMs?: number) {
     const settings = s3SettingsOf(url, options)
     this.location = url.replace(/\/$/, '')
-    this.#client = new S3Client(settings, retryMs)
-    this.#bucket = new S3Bucket(this.#client)
+    this.#bucket = openBucket(settings, retryMs)
     this.#prefix = settings.key.replace(/[^/]$/, '$&/')
   }
 
-  async put(name: string, body: Uint8Array, signal: AbortSignal): Promise<void> {
-    await putBytes(this.#client, { key: this.#prefix + name, body }, signal)
+  /** Rejects if the SDK or credentials are missing. */
+  prepare(): Promise<void> {
+    return this.#bucket.client.prepare()
+  }
+
+  put(name: string, body: Uint8Array, signal: AbortSignal): Promise<void> {
+    return this.#bucket.put(this.#prefix + name, body, signal)
   }
 
   async get(name: string, signal: AbortSignal): Promise<Uint8Array | undefined> {
@@ -64,13 +71,14 @@ export class S3Store implements ObjectStore {
 
 export class S3File {
   readonly #url: string
-  readonly #client: S3Client
+  readonly #bucket: S3Bucket
   readonly #key: string
 
-  constructor(url: string, options?: S3Options) {
+  /** Files that share a `bucket` also share its credentials, each look-up of which may be a request. */
+  constructor(url: string, options?: S3Options, bucket?: S3Bucket) {
     const settings = s3SettingsOf(url, options)
     this.#url = url
-    this.#client = new S3Client(settings, defaultRetryMs)
+    this.#bucket = bucket ?? openBucket(settings)
     this.#key = settings.key
   }
 
@@ -82,21 +90,17 @@ export class S3File {
   async download(signal: AbortSignal): Promise<AsyncIterable<Uint8Array> | undefined> {
     if (this.#isDirectory) return undefined
     const url = this.#url
-    const tolerated = ['NoSuchKey', 'InvalidRange', 'PreconditionFailed']
-    const read = (start: number, condition?: S3Request['headers']) => {
-      const headers = { ...condition, range: `bytes=${start}-${start + rangeBytes - 1}` }
-      return this.#client.send({ method: 'GET', key: this.#key, headers, tolerated }, signal)
-    }
+    const read = (start: number) => this.#bucket.getRange(this.#key, start, rangeBytes, signal)
     const first = await read(0)
-    if (first.errorCode !== undefined || first.body.length === 0) return undefined
-    const size = Number(first.headers['content-range']?.split('/')[1] ?? first.body.length)
+    if (!first?.body.length) return undefined
     return (async function* () {
       yield first.body
-      for (let position = first.body.length; position < size; ) {
-        const { body, errorCode } = await read(position, { 'if-match': first.headers.etag ?? '*' })
-        if (errorCode !== undefined || body.length === 0) throw new UnavailableError(`${url} changed while it was read`)
-        position += body.length
-        yield body
+      for (let position = first.body.length; position < first.size; ) {
+        const next = await read(position)
+        if (next?.etag !== first.etag || next.body.length === 0)
+          throw new UnavailableError(`${url} changed while it was read`)
+        position += next.body.length
+        yield next.body
       }
     })()
   }
@@ -124,14 +128,15 @@ export class S3File {
   }
 
   async #upload(chunks: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
-    const [client, key, mark] = [this.#client, this.#key, randomUUID()]
+    const mark = randomUUID()
     const tags: string[] = []
     let uploadId: string | undefined
     try {
+      await unlessAborted(this.#bucket.client.prepare(), signal)
       for await (const { body, isLast } of partsOf(chunks)) {
-        if (isLast && uploadId === undefined) return void (await putBytes(client, { key, body }, signal))
+        if (isLast && uploadId === undefined) return await this.#bucket.put(this.#key, body, signal)
         uploadId ??= await this.#begin(mark, signal)
-        tags.push(await putBytes(client, { key, body, query: { partNumber: `${tags.length + 1}`, uploadId } }, signal))
+        tags.push(await this.#putPart(uploadId, tags.length + 1, body, signal))
       }
       await this.#complete(uploadId!, tags, mark, signal)
     } catch (error) {
@@ -140,37 +145,71 @@ export class S3File {
     }
   }
 
-  async #begin(mark: string, signal: AbortSignal): Promise<string> {
-    const request = { key: this.#key, query: { uploads: '' }, headers: { [uploadHeader]: mark } }
-    const result = 'InitiateMultipartUploadResult'
-    const { body } = await this.#client.send({ ...request, method: 'POST', result }, signal)
-    const uploadId = textOf(body.toString(), 'UploadId')
-    if (!uploadId) throw unexpected('an upload has no id')
-    return uploadId
+  #begin(mark: string, signal: AbortSignal): Promise<string> {
+    const input = { Key: this.#key, Metadata: { [uploadMark]: mark } }
+    return this.#bucket.client.send(
+      {
+        subject: ['POST', this.#key],
+        call: (send, sdk, Bucket) => send(new sdk.CreateMultipartUploadCommand({ Bucket, ...input })),
+        read: ({ UploadId }) => UploadId || Promise.reject(unexpected('an upload has no id')),
+      },
+      signal,
+    )
   }
 
-  async #complete(uploadId: string, tags: readonly string[], mark: string, signal: AbortSignal): Promise<void> {
-    const key = this.#key
-    const parts = tags.map((tag, at) => `<Part><PartNumber>${at + 1}</PartNumber><ETag>${tag}</ETag></Part>`)
-    const body = Buffer.from(`<CompleteMultipartUpload>${parts.join('')}</CompleteMultipartUpload>`)
-    const request = { key, body, query: { uploadId }, result: 'CompleteMultipartUploadResult' }
-    const { errorCode } = await this.#client.send({ ...request, method: 'POST', tolerated: ['NoSuchUpload'] }, signal)
+  #putPart(UploadId: string, PartNumber: number, body: Uint8Array, signal: AbortSignal): Promise<string> {
+    const input = { Key: this.#key, UploadId, PartNumber, Body: body }
+    return this.#bucket.client.send(
+      {
+        subject: ['PUT', this.#key],
+        call: (send, sdk, Bucket) => send(withChecksums(new sdk.UploadPartCommand({ Bucket, ...input }))),
+        read: confirmedEtag,
+      },
+      signal,
+    )
+  }
+
+  async #complete(UploadId: string, tags: readonly string[], mark: string, signal: AbortSignal): Promise<void> {
+    const [{ client }, Key] = [this.#bucket, this.#key]
+    const input = { Key, UploadId, MultipartUpload: { Parts: tags.map((ETag, at) => ({ ETag, PartNumber: at + 1 })) } }
+    const errorCode = await client.send(
+      {
+        subject: ['POST', Key],
+        tolerated: ['NoSuchUpload'],
+        call: (send, sdk, Bucket) => send(new sdk.CompleteMultipartUploadCommand({ Bucket, ...input })),
+        // S3 sends the status 200, and spaces, before it knows the outcome.
+        read: ({ ETag }) => {
+          if (ETag === undefined) throw new UnavailableError(`The service has not confirmed the upload of ${this.#url}`)
+        },
+      },
+      signal,
+    )
     if (errorCode === undefined) return
     // An earlier attempt may have completed the upload, and lost only its response.
-    const { headers } = await this.#client.send({ method: 'HEAD', key }, signal)
-    if (headers[uploadHeader] !== mark) throw new UnavailableError(`The service has dropped the upload of ${this.#url}`)
+    const found = await client.send(
+      {
+        subject: ['HEAD', Key],
+        call: (send, sdk, Bucket) => send(new sdk.HeadObjectCommand({ Bucket, Key })),
+        read: ({ Metadata }) => Metadata?.[uploadMark],
+      },
+      signal,
+    )
+    if (found !== mark) throw new UnavailableError(`The service has dropped the upload of ${this.#url}`)
   }
 
   /** It has its own timeout, because the caller's signal may be the reason for it. */
-  async #abort(uploadId: string): Promise<void> {
+  async #abort(UploadId: string): Promise<void> {
     const { signal, release } = linkSignals([], { runtime, timeoutMs: abortTimeoutMs, reason: () => undefined })
-    await this.#client.send({ method: 'DELETE', key: this.#key, query: { uploadId } }, signal).then(release, release)
+    const aborted = this.#bucket.client.send(
+      {
+        subject: ['DELETE', this.#key],
+        call: (send, sdk, Bucket) => send(new sdk.AbortMultipartUploadCommand({ Bucket, Key: this.#key, UploadId })),
+        read: () => {},
+      },
+      signal,
+    )
+    await aborted.then(release, release)
   }
-}
-
-/** Resolves to the ETag. */
-async function putBytes(client: S3Client, request: Omit<S3Request, 'method'>, signal: AbortSignal): Promise<string> {
-  return confirmedEtag(await client.send({ ...request, method: 'PUT' }, signal))
 }
 
 /** Parts are cut to their exact size, because some services require equal ones. */

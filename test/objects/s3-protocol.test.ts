@@ -1,4 +1,5 @@
 /** Tests the S3 client against a scripted server, with the failures that Amazon documents. */
+import { createHash } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -9,8 +10,7 @@ import { expect } from 'chai'
 import { partBytes, S3File, S3Store } from '../../src/objects/s3.js'
 import { s3SettingsOf } from '../../src/objects/s3-settings.js'
 import { expectFailure } from '../backup/archive/support.js'
-import { shell } from '../command/support.js'
-import { withTempDirectory } from '../support/directories.js'
+import { S3Mock } from '../support/s3-mock.js'
 import { credentials } from '../support/s3-server.js'
 
 type Step = { status?: number; headers?: object; body?: string } | 'reset'
@@ -52,6 +52,35 @@ describe('the S3 client', () => {
     expect(s3.requests).to.have.length(5)
   })
 
+  it("retries Cloudflare's own statuses", async () => {
+    await using s3 = await serve({ status: 520, body: 'error code: 520' }, { status: 524, body: '<html>' }, stored)
+    await s3.store.put('a', Buffer.from('x'), signal)
+    expect(s3.requests).to.have.length(3)
+  })
+
+  it('repeats a small request that gets no response, long before the connection times out', async () => {
+    await using s3 = await S3Mock.start()
+    s3.intercept = () => s3.requests.length % 2 === 1 && 'silence'
+    const store = new S3Store('s3://bucket', s3.options, 0)
+    await store.put('a', Buffer.from('x'), signal)
+    expect(`${await store.get('a', signal)}`).to.equal('x')
+    expect(s3.requests.map(({ method }) => method)).to.deep.equal(['PUT', 'PUT', 'GET', 'GET'])
+  })
+
+  it('sends a plain body with its MD5 and SHA-256, and none of the checksums that some services refuse', async () => {
+    await using s3 = await S3Mock.start()
+    const store = new S3Store('s3://bucket', s3.options)
+    const body = Buffer.alloc(2.5 * 2 ** 20, 'abcdefg')
+    await store.put('a', body, signal)
+    expect(body.equals((await store.get('a', signal))!)).to.equal(true)
+    expect(s3.requests[0]!.headers).to.include({
+      'content-md5': createHash('md5').update(body).digest('base64'),
+      'x-amz-content-sha256': createHash('sha256').update(body).digest('hex'),
+    })
+    const names = s3.requests.flatMap(({ headers }) => Object.keys(headers))
+    expect(names.filter((name) => /checksum|trailer|encoding|expect/.test(name))).to.deep.equal([])
+  })
+
   it('takes neither a web page, a redirect nor a missing bucket for success', async () => {
     const moved = { status: 301, headers: { location: '/elsewhere', 'x-amz-bucket-region': 'eu-west-1' } }
     await using s3 = await serve({ body: '<html>' }, moved, failure(404, 'NoSuchBucket'))
@@ -85,8 +114,11 @@ describe('the S3 client', () => {
       {},
     )
     await expectFailure(s3.upload(), 'STORAGE_FAILED', /InvalidPart/)
-    expect(s3.requests.slice(1, 3).map(({ headers }) => Number(headers['content-length']))).to.deep.equal([2 ** 23, 1])
-    expect(s3.requests[6]).to.include({ method: 'DELETE', url: '/bucket/file?uploadId=a%26b' })
+    expect(s3.requests.slice(1, 3).map(({ headers }) => Number(headers['content-length']))).to.deep.equal([2 ** 25, 1])
+    expect(s3.requests[6]).to.include({
+      method: 'DELETE',
+      url: '/bucket/file?uploadId=a%26b&x-id=AbortMultipartUpload',
+    })
   })
 
   it('tells its own upload from an older object if the last response was lost', async () => {
@@ -102,6 +134,9 @@ describe('the S3 client', () => {
     const sizes = Array.from({ length: 10_000 }, (_, at) => partBytes(at))
     for (const size of new Set(sizes)) expect(size).to.be.within(5 * 2 ** 20, 5 * 2 ** 30)
     expect(sizes.reduce((sum, size) => sum + size)).to.be.above(2 ** 40)
+    // Scaleway allows 1,000 parts, and R2 only equal ones.
+    expect(1000 * sizes[0]!).to.be.above(31 * 2 ** 30)
+    expect(sizes.findIndex((size) => size !== sizes[0]) * sizes[0]!).to.be.above(210 * 2 ** 30)
   })
 
   it('renews expired credentials, and keeps them out of errors', async () => {
@@ -129,14 +164,6 @@ describe('the S3 client', () => {
       'dummy-2',
     ])
     expect(inspect(errors)).not.to.include('dummy')
-  })
-
-  it('sends nothing without credentials', async () => {
-    await using s3 = await serve()
-    const script = `AWS_ENDPOINT_URL_S3=${s3.options.endpoint} AWS_ACCESS_KEY_ID= quorate verify s3://bucket/a`
-    const { code, error } = await withTempDirectory((directory) => shell(directory, script))
-    expect(error).to.match(/no credentials for S3/)
-    expect([code, s3.requests.length]).to.deep.equal([2, 0])
   })
 
   it('refuses names that a URL would resolve to another object', () => {

@@ -7,7 +7,7 @@ import { pipeline } from 'node:stream/promises'
 import { inspect } from 'node:util'
 import { expect } from 'chai'
 import { openLocal, openNode } from '../../src/index.js'
-import { S3File, S3Store } from '../../src/objects/s3.js'
+import { partBytes, S3File, S3Store } from '../../src/objects/s3.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { contentOf, expectFailure, nextPoint, scenario, statusOf } from '../backup/archive/support.js'
 import { main, shell } from '../command/support.js'
@@ -48,7 +48,7 @@ describe('SeaweedFS', () => {
 
   it('replaces a large object only with a complete one, and notices that during a download', async () => {
     const file = new S3File('s3://backups/large', server.options)
-    const content = randomBytes(17 * 1024 * 1024)
+    const content = randomBytes(partBytes(0) + 1024 * 1024)
     await pipeline([content], file.createWriteStream())
     async function* broken() {
       yield* [content, content]

@@ -12,6 +12,7 @@ import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { allPages, linkTargets, read } from '../docs/support/pages.js'
 import { freePorts } from '../support/directories.js'
 import { notRun } from '../support/not-run.js'
+import { S3Mock } from '../support/s3-mock.js'
 import { thorough } from '../support/thorough.js'
 import { createProject, installTool, npmInstall, programTimeoutMs, run, toolchains } from './support/toolchains.js'
 import { hasWine, setUpWine, stopWine } from './support/wine.js'
@@ -22,6 +23,8 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   exports: Record<string, string | Record<string, string>>
   types: string
   dependencies: Record<string, string>
+  devDependencies: Record<string, string>
+  peerDependencies: Record<string, string>
 }
 /** The other package managers and Wine are left to the release check. */
 const usualToolchains = ['npm', 'Bun', 'Deno']
@@ -71,6 +74,27 @@ const checkpointsProgram = `
   await store.close()
   store = await openLocal({ location: 'data/restored', restoreFrom: 'backup' })
   console.log((await store.kv.view('').get('key')).value)
+  await store.close()`
+/** Uses S3 from the engine's thread and from a job. It prints the outcome of each. */
+const s3Program = `
+  import { fromFiles, openLocal, openNode, toFolder, verifyArchive } from 'quorate'
+  import { tcp } from 'quorate/transport/tcp'
+
+  const report = (error) => error.code + ' ' + error.message
+  const [archive, transport] = [{ to: 's3://shop/archive' }, tcp({ listen: '127.0.0.1:0' })]
+  const useArchive = async (node) => {
+    await node.kv.put('key', 'value', { timeoutMs: 60_000 })
+    while (!node.status().archive?.lastPointAtMs) {
+      if (node.status().archive?.error) throw new Error(node.status().archive.error)
+      await new Promise((resolve) => setTimeout(resolve, 50))
+    }
+    await node.close()
+    return JSON.stringify([node.status().thread, (await verifyArchive(archive.to))[0].problems])
+  }
+  console.log(await openNode({ location: 'data/member', transport, bootstrap: true, archive }).then(useArchive, report))
+  const store = await openLocal({ location: 'data/s3-job', workers: 1 })
+  const job = store.mapReduce({ job: 'word-count', input: fromFiles('s3://shop/text'), output: toFolder('s3://shop/out') })
+  console.log(await job.result().then(({ stats }) => stats.outputPairs, report))
   await store.close()`
 const linesJob = `
   import { defineJob } from 'quorate/mapreduce'
@@ -174,6 +198,12 @@ describe('the packed package', function () {
         expect(await runFile('tracing.mjs', code)).to.match(/^NOT_INSTALLED .*npm install @opentelemetry\/api/)
       })
 
+      it('says that S3 needs the optional AWS SDK', async () => {
+        const lines = (await runFile('s3.mjs', s3Program)).trim().split('\n')
+        expect(lines).to.have.length(2)
+        for (const line of lines) expect(line).to.match(/^NOT_INSTALLED .*npm install @aws-sdk\/client-s3/)
+      })
+
       const runFirstExample = async (page: string): Promise<string> => {
         const { code } = codeBlocksOf(read(page)).find(({ language, file }) => language === 'js' && file === undefined)!
         // The example's ports may be in use, so replace them with free ones.
@@ -229,6 +259,16 @@ describe('the packed package', function () {
     await run(['npx', 'quorate', 'compile'], project, { CXX })
     await open()
   })
+
+  for (const sdk of ['oldest', 'current'] as const)
+    it(`uses S3 with the ${sdk} AWS SDK beside it`, async () => {
+      const range = (sdk === 'oldest' ? manifest.peerDependencies : manifest.devDependencies)['@aws-sdk/client-s3']!
+      const directory = createProject(join(tempDirectory, `sdk-${sdk}`))
+      await run([...npmInstall, tarball, `@aws-sdk/client-s3@${range.slice(1)}`], directory)
+      writeFileSync(join(directory, 's3.mjs'), s3Program)
+      await using s3 = await S3Mock.start({ text: 'to be or not to be' })
+      expect(await run([process.execPath, 's3.mjs'], directory, s3.environment)).to.equal('[true,[]]\n4\n')
+    })
 
   it('is smaller than 2 MB with one binary, and has fewer than 1,100 files and directories', () => {
     const binaries = readdirSync(join(root, 'dist/native')).filter((name) => name.endsWith('.node'))

@@ -1,9 +1,21 @@
 /**
  * The hooks that mocha runs around every test file. They remove the thorough tests from other runs, and report the
- * file's omissions and CPU time to `scripts/test.mjs`.
+ * file's omissions and CPU time to `scripts/test.mjs`. They also keep tests away from the contributor's AWS account.
  */
 import { readFileSync } from 'node:fs'
+import { devNull } from 'node:os'
 import { isThorough, smallerCampaigns, thoroughMark } from './thorough.js'
+
+// Without keys, the AWS SDK would read the contributor's profiles, and then contact a metadata service.
+for (const name of Object.keys(process.env)) if (name.startsWith('AWS_')) delete process.env[name]
+Object.assign(process.env, {
+  AWS_ACCESS_KEY_ID: 'dummy-default-key',
+  AWS_SECRET_ACCESS_KEY: 'dummy-default-secret',
+  AWS_EC2_METADATA_DISABLED: 'true',
+  AWS_CONFIG_FILE: devNull,
+  AWS_SHARED_CREDENTIALS_FILE: devNull,
+  AWS_ENDPOINT_URL: 'http://127.0.0.1:1',
+})
 
 let thoroughTests = 0
 

@@ -43,7 +43,15 @@ export async function startS3() {
   const prepare = async () => {
     const { signal } = new AbortController()
     const tolerated = ['BucketAlreadyExists', 'BucketAlreadyOwnedByYou']
-    await new S3Client(s3SettingsOf('s3://backups', options), 0).send({ method: 'PUT', key: '', tolerated }, signal)
+    await new S3Client(s3SettingsOf('s3://backups', options), 0).send(
+      {
+        subject: ['PUT', ''],
+        tolerated,
+        call: (send, sdk, Bucket) => send(new sdk.CreateBucketCommand({ Bucket })),
+        read: () => {},
+      },
+      signal,
+    )
     const store = new S3Store('s3://backups', options, 0)
     await store.put('probe', Buffer.alloc(100_000), signal)
     await store.delete('probe', signal)
@@ -61,6 +69,7 @@ export async function startS3() {
     AWS_ACCESS_KEY_ID: credentials.accessKeyId,
     AWS_SECRET_ACCESS_KEY: credentials.secretAccessKey,
     AWS_SESSION_TOKEN: '',
+    AWS_EC2_METADATA_DISABLED: 'true',
   }
   return { options, environment, child, close }
 }

@@ -61,7 +61,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   'engine/machine': { sources: ['base', 'raft', 'kv', 'engine/storage'], packages: ['node:'] },
   engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine'], packages: ['node:', 'p-queue'] },
-  objects: { sources: ['base'], packages: ['node:', 'aws4fetch'] },
+  objects: { sources: ['base'], packages: ['node:', '@aws-sdk/client-s3'] },
   backup: {
     sources: ['base', 'objects', 'transport', 'raft', 'snapshot', 'kv', 'engine', 'shard'],
     packages: ['node:'],

@@ -38,7 +38,7 @@ export class ObjectAccess {
     this.options = options
   }
 
-  /** It sends no request. Throws RefusedError `NOT_ALLOWED`, or InvalidArgumentError for the URL or the settings. */
+  /** It does not contact S3. Throws `NOT_ALLOWED`, `NOT_INSTALLED`, or InvalidArgumentError for a URL or a setting. */
   async locate(url: string): Promise<{ readonly bucket: S3Bucket; readonly key: string }> {
     if (!this.options.allow?.some((place) => isBelow(place, url)))
       throw new RefusedError(
@@ -47,6 +47,8 @@ export class ObjectAccess {
       )
     const settings = s3SettingsOf(url, this.options)
     const { openBucket } = await loadS3()
-    return { bucket: getOrCreate(this.#buckets, settings.bucket, () => openBucket(settings)), key: settings.key }
+    const bucket = getOrCreate(this.#buckets, settings.bucket, () => openBucket(settings))
+    await bucket.client.prepare()
+    return { bucket, key: settings.key }
   }
 }

@@ -73,11 +73,20 @@ export class ObjectSink implements Sink {
       return ''
     }
     this.#mayRollBack = true
-    const mark = () => bucket.putIf(key + markerObject(this.#writer), undefined, Buffer.from('\n'), this.#uncancelled)
-    if ((await mark()) && (await mark()))
-      this.warnings.push('This S3 service ignores conditional writes: never let two jobs write one output at once')
+    await this.#placeMarker(success !== undefined)
     await mkdir(this.#job.directory, { recursive: true })
     return this.#job.directory
+  }
+
+  /** Also tries the conditions that the commit needs, so that a service without them shows before any work. */
+  async #placeMarker(replacesOutput: boolean): Promise<void> {
+    const [bucket, key, signal] = [this.#bucket, this.#prefix + markerObject(this.#writer), this.#uncancelled]
+    const mark = (etag?: string) => bucket.putIf(key, etag, Buffer.from('\n'), signal)
+    const isIgnored = (await mark()) && (await mark())
+    const marker = replacesOutput && !isIgnored ? await bucket.get(key, signal) : undefined
+    if (marker !== undefined) await mark(marker.etag)
+    if (isIgnored || bucket.lacksConditions)
+      this.warnings.push('This S3 service has no conditional writes: never let two jobs write one output at once')
   }
 
   /** S3 allows objects below the name of another, but some services then no longer list that one. */
@@ -137,7 +146,7 @@ export class ObjectSink implements Sink {
   async accept(part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void> {
     const name = partObject(part, this.#writer)
     const { S3File } = await loadS3()
-    const upload = new S3File(`${this.#url}/${name}`, this.#access.options).createWriteStream()
+    const upload = new S3File(`${this.#url}/${name}`, this.#access.options, this.#bucket).createWriteStream()
     await pipeline(createReadStream(path), upload, { signal })
     this.#files[part] = { name, ...info }
     await rm(path)

@@ -18,7 +18,13 @@ import type { DirectoryEntry, FileSystem } from './file-system.js'
 const maxAlternatives = 100_000
 
 /** The part of a pattern between two slashes: a literal name, `**`, or a test for names. */
-type Segment = string | typeof GLOBSTAR | ((name: string) => boolean)
+type Segment = string | typeof GLOBSTAR | Wildcard
+
+interface Wildcard {
+  /** Every matching name begins with it. */
+  readonly start: string
+  readonly isMatch: (name: string) => boolean
+}
 
 /**
  * Returns the files and directories that match a pattern, each once and in no particular order.
@@ -115,7 +121,7 @@ class Search {
         else if (entry.isDirectory() || entry.isSymbolicLink()) await this.#match(`${path}${entry.name}/`, rest)
     } else {
       if (rest.length > 0) await this.#match(path, rest)
-      for await (const entry of this.#entries(path, isVisible)) {
+      for await (const entry of this.#entries(path, visible)) {
         const child = `${path}${entry.name}/`
         if (entry.isDirectory()) {
           // At the end of a pattern, the files inside stand for the directory, so that it is not listed again.
@@ -137,16 +143,18 @@ class Search {
     else if (entry.isSymbolicLink() && (await isDirectory(this.#fs, match))) this.#links.add(match)
   }
 
-  async *#entries(path: string, isMatch: (name: string) => boolean): AsyncGenerator<DirectoryEntry> {
+  async *#entries(path: string, { start, isMatch }: Wildcard): AsyncGenerator<DirectoryEntry> {
+    const isPartial = start !== '' && this.#fs.listStartingWith !== undefined
     let entries = this.#listings.get(path)
     if (entries === undefined) {
       entries = []
       try {
-        for await (const entry of await this.#fs.opendir(path || '.', { bufferSize: 2000 })) entries.push(entry)
+        if (isPartial) entries = await this.#fs.listStartingWith!(path, start)
+        else for await (const entry of await this.#fs.opendir(path || '.', { bufferSize: 2000 })) entries.push(entry)
       } catch (cause) {
         if (!isMissing(path, cause)) unreadable(path || '.', cause)
       }
-      this.#listings.set(path, entries)
+      if (!isPartial) this.#listings.set(path, entries)
     }
     for (const entry of entries) {
       if (this.#slice.isExpired) await this.#slice.next()
@@ -156,9 +164,7 @@ class Search {
   }
 }
 
-function isVisible(name: string): boolean {
-  return !name.startsWith('.')
-}
+const visible: Wildcard = { start: '', isMatch: (name) => !name.startsWith('.') }
 
 /** The characters that take two UTF-16 code units, such as emoji. */
 const wideCharacters = /[\u{10000}-\u{10ffff}]/gu
@@ -173,10 +179,13 @@ function parseSegment(text: string): Segment {
   const glob = narrowed(text).replace(/(?<![\\?*+@!])\((?=[^()]*\|[^()]*\))/g, '@(')
   const options = { nobrace: true, nocomment: true, nonegate: true, platform: 'linux' } as const
   const parsed = new Minimatch(glob, options).set[0]?.[0] ?? text
-  if (typeof parsed === 'object') return (name) => parsed.test(narrowed(name))
+  const start = text.slice(0, text.search(/[*?[(\\]|[+@!]\(/))
+  if (typeof parsed === 'object') return { start, isMatch: (name) => parsed.test(narrowed(name)) }
   if (parsed === GLOBSTAR) return parsed
   // The library also simplifies a class of one character, as in `[a]`, to a literal. It remains a wildcard.
-  return /(?<!\\)\[.+\]/.test(text) ? (name) => narrowed(name) === parsed : text.replace(/\\(.)/gs, '$1')
+  return /(?<!\\)\[.+\]/.test(text)
+    ? { start, isMatch: (name) => narrowed(name) === parsed }
+    : text.replace(/\\(.)/gs, '$1')
 }
 
 /** Normalizes a path, unless a `..` after a link would then lead elsewhere. */

@@ -47,6 +47,8 @@ export interface FileSystem {
     path: string,
     options: { bufferSize: number },
   ): Promise<AsyncIterable<DirectoryEntry> | Iterable<DirectoryEntry>>
+  /** Lists at least the entries whose names have this start, where that is cheaper than `opendir`. */
+  listStartingWith?(path: string, start: string): Promise<DirectoryEntry[]>
   open(path: string, flags: number): Promise<ReadHandle>
 }
 

@@ -6,12 +6,15 @@
  * 2. A key that no path can stand for is an error, so that it is not left out unnoticed.
  */
 import { sep } from 'node:path'
+import { RefusedError } from '../../base/errors.js'
 import type { ObjectVersion } from '../../objects/s3-bucket.js'
 import type { ObjectAccess } from '../objects/object-access.js'
 import { changed } from './file-access.js'
 import { type DirectoryEntry, type FileStats, type FileSystem, type ReadHandle, remoteStats } from './file-system.js'
 
 const maxReadAheadBytes = 8 * 1024 * 1024
+/** Less than a page. A look-up keeps the listing of such a directory, so that patterns in it need no further request. */
+const smallListing = 900
 
 const directoryStats = remoteStats('directory', 0, 0)
 /** The time is left out, because listings and headers give it with different precision. */
@@ -38,7 +41,8 @@ export class ObjectFiles implements FileSystem {
 
   async stat(path: string): Promise<FileStats> {
     const url = this.#urlOf(path)
-    if (!this.#known.has(url) && !this.#listings.has(url.replace(/[^/]*\/?$/, ''))) await this.#lookUp(url)
+    const isKnown = this.#known.has(url) || this.#known.has(`${url}/`)
+    if (!isKnown && !this.#listings.has(url.replace(/[^/]*\/?$/, ''))) await this.#lookUp(url)
     const [exact, directory] = [this.#known.get(url), this.#known.get(`${url}/`)]
     if (directory && exact?.size) throw new Error('it is both an object and a directory: name each of them separately')
     // Some programs mark a directory with an empty object of its name.
@@ -47,12 +51,23 @@ export class ObjectFiles implements FileSystem {
     return stats
   }
 
-  /** An object with content is found without the permission to list. */
+  /** An object with content is found without the permission to list, and a directory without that to read its name. */
   async #lookUp(url: string): Promise<void> {
     const { bucket, key } = await this.#access.locate(url)
-    const version = url.endsWith('/') ? undefined : await bucket.stat(key, this.#signal)
-    if (version !== undefined) this.#known.set(url, statsOf(version))
-    if (!version?.size) await this.#list(url)
+    let refusal: RefusedError | undefined
+    try {
+      const version = url.endsWith('/') ? undefined : await bucket.stat(key, this.#signal)
+      if (version !== undefined) this.#known.set(url, statsOf(version))
+      if (version?.size) return
+    } catch (error) {
+      // A policy for `texts/*` denies reading `texts` itself.
+      if (!(error instanceof RefusedError)) throw error
+      refusal = error
+    }
+    const entries = await this.#list(url, '', smallListing).catch((error) =>
+      Promise.reject(error instanceof RefusedError ? (refusal ?? error) : error),
+    )
+    if (entries.length === 0 && refusal !== undefined) throw refusal
   }
 
   lstat(path: string): Promise<FileStats> {
@@ -64,24 +79,33 @@ export class ObjectFiles implements FileSystem {
   }
 
   opendir(path: string): Promise<DirectoryEntry[]> {
-    return this.#list(this.#urlOf(path))
+    return this.listStartingWith(path, '')
   }
 
-  async #list(location: string): Promise<DirectoryEntry[]> {
+  listStartingWith(path: string, start: string): Promise<DirectoryEntry[]> {
+    return this.#list(this.#urlOf(path), start)
+  }
+
+  /** A listing that reaches `maxEntries` ends there, and is not kept. */
+  async #list(location: string, start: string, maxEntries = Number.POSITIVE_INFINITY): Promise<DirectoryEntry[]> {
     const url = location.replace(/\/?$/, '/')
-    if (this.#listings.has(url)) return this.#listings.get(url)!
+    const kept = this.#listings.get(url) ?? this.#listings.get(url + start)
+    if (kept !== undefined) return kept
     const { bucket, key } = await this.#access.locate(url)
     const entries = new Map<string, DirectoryEntry>()
-    for await (const listed of bucket.list(key, this.#signal)) {
+    for await (const listed of bucket.list(key + start, this.#signal)) {
       this.#known.set(url, directoryStats)
-      if (listed.name === '') continue
-      if (listed.name === '/') throw new Error(`some keys begin with "${key}/": rename them to have no empty part`)
-      const name = listed.name.replace(/\/$/, '')
-      const stats = name === listed.name ? statsOf(listed) : directoryStats
-      if (!this.#known.has(url + listed.name)) this.#known.set(url + listed.name, stats)
+      const full = start + listed.name
+      if (full === '') continue
+      const name = full.replace(/\/$/, '')
+      if (/^\.{0,2}$/.test(name))
+        throw new Error(`some keys begin with "${key}${full}": rename them to have no empty, "." or ".." part`)
+      const stats = name === full ? statsOf(listed) : directoryStats
+      if (!this.#known.has(url + full)) this.#known.set(url + full, stats)
       if (!entries.get(name)?.isDirectory()) entries.set(name, { ...stats, name })
+      if (entries.size === maxEntries) return [...entries.values()]
     }
-    return this.#listings.set(url, [...entries.values()]).get(url)!
+    return this.#listings.set(url + start, [...entries.values()]).get(url + start)!
   }
 
   /** Reads ahead by as much as has been read in sequence, so a probe fetches little and a scan needs few requests. */
