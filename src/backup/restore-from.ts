@@ -12,7 +12,6 @@ import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, Refused
 import { formatDateMs } from '../base/runtime.js'
 import { isUrl } from '../base/urls.js'
 import { checkRestoreSource, timelinePattern, timeOf } from './archive/settings.js'
-import type { BackupSummary } from './restore.js'
 
 export const toSource = (input: string | RestoreSource): RestoreSource =>
   typeof input === 'string' ? { from: input } : input
@@ -89,7 +88,13 @@ export async function checkSameRestore(
 }
 
 /** Names the restore point and its line, to follow the name of a source. It is empty for a single backup. */
-export function describePoint({ pointAtMs, timelines = [] }: Pick<BackupSummary, 'pointAtMs' | 'timelines'>): string {
+export function describePoint({
+  pointAtMs,
+  timelines = [],
+}: {
+  readonly pointAtMs?: number
+  readonly timelines?: readonly string[]
+}): string {
   if (pointAtMs === undefined) return ''
   const [own, parent, ...earlier] = timelines.toReversed()
   const line =

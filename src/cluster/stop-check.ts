@@ -34,7 +34,7 @@ const retryPauseMs = 100
 /** The first responses of a survey that took longer than this may be outdated. */
 const maxSurveyAgeMs = 500
 
-/** Repeats the check until it is safe to stop the node. Rejects with UnavailableError `TIMEOUT`. */
+/** @internal Repeats the check until it is safe to stop the node. Rejects with UnavailableError `TIMEOUT`. */
 export async function waitForSafeStop(
   options: MajorityCheckOptions,
   nodeId: NodeId,
@@ -55,7 +55,7 @@ export async function waitForSafeStop(
   throw new UnavailableError(message, 'TIMEOUT')
 }
 
-/** See `Administration.checkStop`. */
+/** @internal See `Administration.checkStop`. */
 export async function checkStop(
   options: MajorityCheckOptions,
   nodeId: NodeId,

@@ -22,6 +22,7 @@ import type { DataDirectory } from './storage/directory/data-directory.js'
 /** Why a member cannot write: its disk has completed no write for ten seconds, or has no space left at all. */
 export type DiskFault = 'stalled' | 'full'
 
+/** @internal */
 export interface DiskWatchOptions extends Pick<NodeContext, 'runtime' | 'messenger'> {
   readonly directory: DataDirectory
   readonly host: Host
@@ -36,14 +37,14 @@ const checkIntervalMs = 2000
 /** A probe deletes this key of the log database, which never exists. */
 const probeKey = Uint8Array.of(0x00, 0x21)
 
-/** Asks a member whether it can write. */
+/** @internal Asks a member whether it can write. */
 export const probeQuery = {
   method: 'probe-disk',
   timeoutMs: 5000,
   decode: (reply) => new Reader(reply).u8() === 1,
 } satisfies Query<boolean>
 
-/** Resolves to those of the nodes that complete a write now. */
+/** @internal Resolves to those of the nodes that complete a write now. */
 export async function writableNodes(
   context: Pick<NodeContext, 'messenger' | 'router'>,
   nodes: readonly NodeId[],
@@ -52,6 +53,7 @@ export async function writableNodes(
   return new Set(outcomes.filter(({ response }) => response).map(({ node }) => node))
 }
 
+/** @internal */
 export class DiskWatch {
   readonly #options: DiskWatchOptions
   readonly #loop: ControlLoop

@@ -104,11 +104,11 @@ async function backUp(f: Fixture, options?: Options): Promise<string> {
 /** The samples must select `key`. */
 function rangeTrial(viewOf: (view: Options) => Options, key: unknown, samples: Record<string, unknown[]>): Trial {
   return {
-    samples: () => samples,
+    samples: () => ({ ...samples, ...keySamples }),
     async run(options, f) {
       const view = viewOf(f.node.kv.view(`${newName()}/`))
       await view.put(key, 1)
-      await restoreKeys(view, await backUp(f), options)
+      await restoreKeys(view, await backUpFor(f, options), options)
     },
   }
 }
