@@ -30,6 +30,7 @@ const cheapSearchMs = 200
 
 const failedReport = (indexesFailure: string) => ({ indexBuilds: [], moreIndexBuilds: 0, indexesFailure })
 
+/** @internal */
 export class IndexBuildFinder {
   readonly #kv: KV
   #report: IndexBuildReport = failedReport('The first search has not finished yet')

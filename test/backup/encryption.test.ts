@@ -217,7 +217,7 @@ describe('the key of a backup', () => {
       quorate backup a --local data; quorate salvage data b; quorate recover member --to c | tail -1
       quorate backup - --local data | gzip | quorate verify -
       quorate restore - --local new <c
-      quorate restore - --prefix '' --range '{"gte":"a"}' --dry-run --local new <c
+      quorate restore - --prefix '' --range '{"gte":"s"}' --dry-run --local new <c
       quorate export - --local new; echo $?; quorate export - --local new --unencrypted | cat
       quorate backup clear --local data --unencrypted; quorate verify clear; echo $?
       grep -l secret a b c clear

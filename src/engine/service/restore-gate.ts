@@ -15,7 +15,7 @@ export interface InitialRestore {
   readonly isDone: boolean
 }
 
-/** Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
+/** @internal Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
 export function isRestoring(
   { group, machine: { restoration } }: Pick<ServedReplica, 'group' | 'machine'>,
   restore: InitialRestore | undefined,
@@ -24,7 +24,7 @@ export function isRestoring(
 }
 
 /**
- * Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying its log
+ * @internal Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying its log
  * after a crash, and would answer a stale read from its empty state. Groups that were added later have no initial shards
  * and no restore. A current leader has applied everything, so a group that was recovered without data still serves.
  */

@@ -210,7 +210,7 @@ describe('the archive of a cluster', () => {
     }
     await node.kv.put('a', '1')
     await until(() => /archiving to .* fails: the destination is down/.test(node.status().warnings!.join()))
-    await until(() => statusOf(node).ageMs > 3000)
+    await until(() => node.kv.put('~tick', '').then(() => statusOf(node).ageMs > 8000), 'a long outage', 90_000, 100)
     const [at, content] = [Date.now(), await contentOf(node.kv)]
     await node.kv.put('a', '2')
     await nextPoint(node)
