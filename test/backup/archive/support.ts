@@ -3,6 +3,7 @@ import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
+import { StoreSource } from '../../../src/backup/archive/store-source.js'
 import {
   type ArchiveOptions,
   type KV,
@@ -94,6 +95,23 @@ export class ArchiveSite {
     const content = await contentOf(store.kv)
     await store.close()
     return { content, at: store.archive!.lastPointAtMs!, status: store.archive! }
+  }
+
+  /** Returns a function that resolves once the archiver has completed `count` more calls of this method. */
+  callsOf(method: 'hold' | 'readChanges'): (count: number) => Promise<void> {
+    let calls = 0
+    this.seams.replace(
+      StoreSource,
+      method as 'hold',
+      (original) =>
+        function (...args) {
+          return original.apply(this, args).finally(() => calls++)
+        },
+    )
+    return (count) => {
+      const end = calls + count
+      return until(() => calls >= end)
+    }
   }
 
   files(): string[] {

@@ -2,7 +2,9 @@
 import { cpSync, createWriteStream, existsSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { Archiver } from '../../../src/backup/archive/archiver.js'
 import { lastExpired } from '../../../src/backup/archive/retention.js'
+import { StoreSource } from '../../../src/backup/archive/store-source.js'
 import { type ArchiveOptions, openLocal, openNode, verifyArchive, verifyBackup } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { clock, dayMs, hourMs, minuteMs } from '../../integration/downtime/support.js'
@@ -144,7 +146,17 @@ describe('the timelines of an archive', () => {
 describe('the times of an archive', () => {
   scenario('cover a store that was closed, but not one that was written without its archive', async (site) => {
     const first = await run(site, 'a', { days: -4 })
-    const second = await run(site, 'b', { days: -2 })
+    let isWritten = false
+    // The archiver then sees the store only after the first write of this run.
+    site.seams.replace(
+      StoreSource,
+      'hold',
+      (original) =>
+        function (...args) {
+          return until(() => isWritten).then(() => original.apply(this, args))
+        },
+    )
+    const second = await run(site, 'b', { days: -2, until: () => (isWritten = true) })
     expect(second.status.lastGap).to.equal(null)
     const unarchived = await openLocal({ location: join(site.directory, 'data'), runtime: clock(-1.5 * dayMs) })
     await unarchived.kv.put('c', '').finally(() => unarchived.close())
@@ -202,7 +214,11 @@ describe('the times of an archive', () => {
       await until(() => isStored() || store.kv.put('~tick', '').then(() => false))
       return store.archive!.lastPointAtMs!
     }
+    const holds = site.callsOf('hold')
     const start = await pointAt(0)
+    await holds(3)
+    runtime.aheadMs = hourMs
+    await holds(3)
     await pointAt(hourMs)
     await expectFailure(verifyBackup({ from: site.to, at: start + 30 * minuteMs }), 'NO_RESTORE_POINT', /gap/)
     const once = await pointAt(hourMs + minuteMs)
@@ -214,9 +230,21 @@ describe('the times of an archive', () => {
 
   scenario('store a last point although the one before it lies in the future', async (site) => {
     await run(site, 'a', { days: 365 })
-    const store = await site.open()
-    await Promise.allSettled([store.kv.put('b', ''), store.close()])
-    expect((await verifyBackup(site.to)).pointAtMs).to.be.at.most(Date.now() + 1)
+    // Closing begins before the archiver has read its record.
+    const { start } = Archiver.prototype
+    site.seams.replace(Archiver, 'start', () => () => {})
+    site.seams.replace(Archiver, 'catchUp', () => async () => {})
+    site.seams.replace(
+      Archiver,
+      'finish',
+      (original) =>
+        function () {
+          start.call(this)
+          return original.call(this)
+        },
+    )
+    const { content } = await run(site, 'b')
+    expect(await restoredContent(site.to)).to.deep.equal(content)
   })
 
   it('make a point expire through the points after it, and never through one jump', () => {
