@@ -99,7 +99,7 @@ export function describePoint({
   const [own, parent, ...earlier] = timelines.toReversed()
   const line =
     parent === undefined ? '' : `, which continues ${parent}${earlier.length > 0 ? ` and ${earlier.length} more` : ''}`
-  return ` as of ${formatDateMs(pointAtMs)} (timeline ${own}${line})`
+  return ` (timeline ${own}${line}) as of ${formatDateMs(pointAtMs)}`
 }
 
 function unreadable(path: string, cause: unknown): InvalidArgumentError {

@@ -179,7 +179,7 @@ export function checkNotInFuture(takenAtMs: number, nowMs: number): void {
   if (takenAtMs <= nowMs + maxClockSkewMs) return
   throw new RefusedError(
     'WRONG_CLOCK',
-    `The backup is dated ${formatDateMs(takenAtMs)}, but the clock shows ${formatDateMs(nowMs)}, so it is unknown which of its keys have expired: correct the clock, or set \`keepExpired\` to restore every key with the TTL that it had`,
+    `The backup is dated ${formatDateMs(takenAtMs)}, but the clock shows ${formatDateMs(nowMs)}, so one of the two clocks is wrong, and it is unknown which keys have expired: correct this clock, or set \`keepExpired\` to restore every key with the TTL that it had`,
   )
 }
 

@@ -23,7 +23,7 @@ import type { Command, Output } from './command.js'
 import { withFlags } from './flag-names.js'
 import { interruptible } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
-import { countOf } from './terminal.js'
+import { countOf, warn } from './terminal.js'
 import { describeChanges, keyFlags, keyOptions, restoreRange, selectsKeys } from './transfer/restore-keys.js'
 
 const archiveOptions = {
@@ -151,5 +151,11 @@ async function verifyAll({ from, ...options }: RestoreSource, print: Output['out
   if (length > 0) throw new CorruptionError(`${from} has ${countOf(length, 'problem')}`, 'BAD_BACKUP')
   if (reports.every(({ periods }) => periods.length === 0))
     throw new RefusedError('NO_RESTORE_POINT', `${from} has no restore point yet: its first base copy is incomplete`)
+  // The moment in which the archive is needed is too late to learn this.
+  const { openRestorePoint } = await import('../backup/archive/restore-point.js')
+  await openRestorePoint({ from, ...options }, new AbortController().signal).catch((error: unknown) => {
+    if (error instanceof InvalidArgumentError)
+      warn('verify', 'the timelines are not one line, so a restore needs --cluster')
+  })
   return `${from} is intact`
 }

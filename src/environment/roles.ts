@@ -31,9 +31,15 @@ const choices = `set ${asMember}, or QUORATE_SEEDS for a client`
 export function roleOf(environment: NodeJS.ProcessEnv): StoreRole {
   const isSet = (name: string) => Boolean(environment[name]?.trim())
   for (const name of Object.keys(environment).filter(isSet)) {
-    const meant = meantBy(name, environment[name]!)
+    if (known.includes(name) || describesService(name, environment[name]!)) continue
+    const meant = meantBy(name)
     if (meant !== undefined && !isSet(meant))
       throw new InvalidArgumentError(`Unknown environment variable ${name}: did you mean ${meant}?`)
+    // Ignoring it would restore something else, or nothing.
+    if (name.startsWith('QUORATE_RESTORE_'))
+      throw new InvalidArgumentError(
+        `Unknown environment variable ${name}: a restore has ${variablesOf(/^restore/).join(', ')}`,
+      )
   }
   const stated = environment['QUORATE_ROLE']?.trim() || undefined
   // A script may run as a client in the environment of a member.
@@ -58,13 +64,14 @@ export function roleOf(environment: NodeJS.ProcessEnv): StoreRole {
   return role
 }
 
-/** Returns the known variable of which this one is a near miss. */
-function meantBy(name: string, value: string): string | undefined {
+/** Kubernetes describes each Service in variables that start with its name. */
+const describesService = (name: string, value: string) =>
+  /^[a-z]+_+PORT$|SERVICE_(?:HOST|PORT)|PORT_\d/i.test(name) || /PORT=(?:tcp|udp|sctp):/.test(`${name}=${value}`)
+
+/** Returns the known variable of which this unknown one is a near miss. */
+function meantBy(name: string): string | undefined {
   const [, prefix, rest] = /^(q[a-z]+)_+(.+)$/i.exec(name) ?? []
-  if (prefix === undefined || known.includes(name) || likelyName(prefix, ['quorate']) === undefined) return undefined
-  // Kubernetes describes each Service in variables that start with its name.
-  if (/^PORT$|SERVICE_(?:HOST|PORT)|PORT_\d/.test(rest!) || /PORT=(?:tcp|udp|sctp):/.test(`${name}=${value}`))
-    return undefined
+  if (prefix === undefined || likelyName(prefix, ['quorate']) === undefined) return undefined
   // `likelyName` knows the usual names of a data directory as those of `location`.
   const stems = known.map((each) => (each === 'QUORATE_DATA' ? 'location' : stemOf(each.slice('QUORATE_'.length))))
   const stem = likelyName(stemOf(rest!), [...stems, 'data'])

@@ -3,7 +3,7 @@
 import type { ArchivedStore, ArchiverFactory, RecordSlot } from '../backup/archive/archiver.js'
 import type { Observation } from '../backup/archive/sampler.js'
 import type { StoreEncryption } from '../backup/backup.js'
-import type { ArchiveOptions } from '../base/archive-types.js'
+import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { onDemand } from '../base/on-demand.js'
 import { realPathOf } from '../base/owned-paths.js'
@@ -11,8 +11,10 @@ import { oneLine } from '../base/printable.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { LocalEngine } from '../engine/local/local-engine.js'
 import type { KvClient } from '../shard/client/kv-client.js'
+import { absoluteUnlessUrl } from './absolute-paths.js'
 
 const loadArchiver = onDemand(() => import('../backup/archive/archiver.js'))
+const loadSelection = onDemand(() => import('../backup/archive/selection.js'))
 const recordKey = Buffer.from('archive')
 const recordTimeoutMs = 10_000
 
@@ -25,6 +27,16 @@ export const encryptionOf = (client: KvClient, archive: ArchiveOptions | undefin
   readKey: () => archive?.encryptionKey,
   readRecord: async (signal) => (await client.readMeta(recordKey, { signal, consistency: 'stale' }))?.value,
 })
+
+/** Checks the `restoreFrom` of a new store that will write to the archive from which it is restored. */
+export async function checkRestoreOfOwnArchive(
+  source: string | RestoreSource | undefined,
+  archive: ArchiveOptions | undefined,
+): Promise<void> {
+  if (typeof source !== 'object' || source.cluster === undefined || source.at !== undefined) return
+  const [from, to] = [source.from, archive?.to].map((each) => each && absoluteUnlessUrl(each).replace(/\/$/, ''))
+  if (from === to) await (await loadSelection()).checkNotContinued(source)
+}
 
 /** A member keeps the archive record in the meta group. */
 export function archivedMember({ nodeId, router, onNotice }: MemberContext, client: KvClient): ArchivedStore {

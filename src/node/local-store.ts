@@ -34,7 +34,7 @@ import { defaultPrefix } from '../lock/queue-entries.js'
 import { clearEarlierLocks } from '../lock/sole-owner.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
 import type { LocalMonitor } from '../status/monitor.js'
-import { prepareArchiver } from './archiving.js'
+import { checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
 import { assembleLocal, countDowntime, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
@@ -71,6 +71,8 @@ export async function openLocalStore(
   try {
     if (!isRestoring) checkNoRestoreAwaited(engine)
     const { restoreFrom, runtime = systemRuntime } = options
+    if (engine.replica(localGroup)!.machine.restoration.backupId === undefined)
+      await checkRestoreOfOwnArchive(restoreFrom, options.archive)
     // The keys that expire below need no point of their own, because a restore of the last one omits them too.
     const { revisions } = engine
     // This comes first, because the TTLs that a restore writes must not be charged with earlier downtime.

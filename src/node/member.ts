@@ -64,7 +64,7 @@ import { Readiness } from '../status/readiness.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
-import { archivedMember, prepareArchiver } from './archiving.js'
+import { archivedMember, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
 import type { MemberParts } from './health.js'
 import { IdentityGuards } from './identity-guards.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
@@ -211,6 +211,8 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
   const closers: Closer[] = [() => directory.close()]
   try {
     const plan = await planStartup(directory, settings, ownTimers)
+    if (plan.stored === undefined && plan.backupId !== undefined)
+      await checkRestoreOfOwnArchive(bootstrap?.restoreFrom, options.archive)
     const { nodeId } = plan
     const messenger = createMessenger(options.transport, nodeId, settings)
     closers.unshift(() => messenger.close())

@@ -64,6 +64,7 @@ describe('open', () => {
     '_BOOTSTRAP=a,b,c': /QUORATE_ID with this node's id$/,
     '_SEEDS=1 _ZONE=x': /QUORATE_ZONE applies only to a member/,
     '_SEED=1': /mean QUORATE_SEEDS/,
+    '_RESTORE=x _RESTORE_TIME=y': /QUORATE_RESTORE_TIME: a restore has .*QUORATE_RESTORE_AT/,
     'QUOARTE_SEEDS=1': /mean QUORATE_SEEDS/,
     '_BOOTSTRAP=true': /list of the initial/,
     '_SEEDS=a=127.0.0.1:1': /without ids/,

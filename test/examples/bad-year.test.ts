@@ -9,7 +9,7 @@ import { cp, mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { type ClusterStatus, type Node, openLocal, openNode } from 'quorate'
+import { type ClusterStatus, type Node, openNode, restoreKeys } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { openShop } from '../../examples/shop/shop.js'
 import { ordersView } from '../../examples/shop/views.js'
@@ -111,7 +111,7 @@ describe('a bad year of the example shop', function () {
   }
 
   async function openTheOldShop(): Promise<void> {
-    await onAll((machine) => machine.startReleased(oldShop, members()))
+    await onAll((machine) => machine.start({ QUORATE_BOOTSTRAP: members(), QUORATE_ARCHIVE: archive() }, oldShop))
     const post = async (path: string, body: object) =>
       expect(await machines[0]!.send(path, body)).to.include({ status: 200 })
     for (const [id, price] of Object.entries(prices)) await post('/products', { id, price, quantity: startingStock })
@@ -214,11 +214,7 @@ describe('a bad year of the example shop', function () {
     expect(await orders.clear(range)).to.equal(tenant.acknowledged.size)
     await nextRestorePoint()
 
-    await using scratch = await openLocal({
-      location: join(directory, 'scratch'),
-      restoreFrom: { from: archive(), at },
-    })
-    for await (const { key, value } of ordersView(scratch.kv).scan(range)) await orders.put(key, value)
+    await restoreKeys(orders, { from: archive(), at }, range)
     // These orders are old, but their repair is new. Losing every machine within the archive's window would undo it.
     await nextRestorePoint()
   }

@@ -121,12 +121,14 @@ export class Archiver {
   status(): ArchiveStatus {
     const { to = this.#store.location, archiver = null, error = null, progress } = this.#record ?? {}
     const sinceMs = progress?.lastPoint?.startedAtMs ?? progress?.sinceMs ?? this.#openedAtMs
+    // A point in the future shows that the archiver's clock was set back, or merely that another member's is behind.
+    const ageMs = Math.ceil(this.#runtime.wallClockMs() - sinceMs)
     return {
       to,
       isEncrypted: (progress ?? this.#envelope).keyId !== '',
       archiver,
       lastPointAtMs: progress?.lastPoint?.atMs ?? null,
-      ageMs: Math.ceil(Math.abs(this.#runtime.wallClockMs() - sinceMs)),
+      ageMs: Math.max(archiver === this.#archived.nodeId ? Math.abs(ageMs) : ageMs, 0),
       isCopyingBase: progress !== undefined && (progress.base === null || progress.copy !== null),
       error: this.#error ?? error,
       differingOptions: this.#record === undefined ? [] : this.#differencesFrom(this.#record),

@@ -30,9 +30,11 @@ export async function prunePredecessors(all: readonly Timeline[], own: string, r
   const listings = await listAll(all)
   const line = listings.filter(({ timeline }) => timeline.name === own).flatMap((last) => lineTo(last, listings))
   while (line.length > 1) {
-    const { timeline, head } = line.shift()!
+    const { timeline, head, tip } = line.shift()!
     const itsRetentionMs = head instanceof Error ? 0 : Number(head.retentionMs ?? 0)
-    if (!(await span(line, Math.max(retentionMs, itsRetentionMs)))) return true
+    // A store that has not closed may only be idle, which its next point would show.
+    const silenceMs = tip!.kind === 'closing' ? 0 : maxSilenceMs
+    if (!(await span(line, Math.max(retentionMs, itsRetentionMs, silenceMs)))) return true
     if (head instanceof Error)
       throw new Error(`remove the expired timeline ${timeline.name} by hand: ${messageOf(head)}`, { cause: head })
     const keptFrom = Number.MAX_SAFE_INTEGER

@@ -20,6 +20,7 @@ import {
   type ListedPoint,
   type Listing,
   lineTo,
+  listAll,
   listedPointsOf,
   originsIn,
   predecessorsIn,
@@ -42,7 +43,7 @@ export async function findTimelines(source: RestoreSource, signal: AbortSignal):
     throw new InvalidArgumentError(
       `${from} ${isUrl(from) ? 'does not exist' : 'is a directory without an archive, or does not exist'}: name a backup file, or the destination of an archive`,
     )
-  const named = all.filter(({ name, clusterId }) => cluster === undefined || cluster === name || cluster === clusterId)
+  const named = all.filter((timeline) => isNamed(timeline, cluster))
   if (named.length > 0) return named
   const names = all.map(({ name }) => name).join(', ')
   throw new InvalidArgumentError(`${from} has no archive of cluster ${JSON.stringify(cluster)}, but of ${names}`)
@@ -70,6 +71,23 @@ export async function selectPoint(listings: readonly Listing[], atMs: number, ba
   throw new RefusedError('NO_RESTORE_POINT', `The archive does not show the store at ${formatDateMs(atMs)}: ${problem}`)
 }
 
+/**
+ * Rejects with `AMBIGUOUS_ARCHIVE` if a store of another name has continued what `cluster` names. A setting that is left
+ * in place would otherwise undo that store's writes at each start on an empty directory.
+ */
+export async function checkNotContinued({ cluster, ...source }: RestoreSource): Promise<void> {
+  const listings = await listAll(await findTimelines(source, new AbortController().signal))
+  for (const [listing, parent] of predecessorsIn(listings)) {
+    if (!isNamed(parent.timeline, cluster) || isNamed(listing.timeline, cluster) || listing.tip === undefined) continue
+    throw new InvalidArgumentError(
+      `\`restoreFrom\` names ${cluster}, but the store has gone on since: ${describeAll([listing], listings)}. Remove \`cluster\`, or name a later timeline. To discard the later writes, pass ${optionFor({ listing: parent, point: parent.tip! })}`,
+      'AMBIGUOUS_ARCHIVE',
+    )
+  }
+}
+
+const isNamed = ({ name, clusterId }: Timeline, cluster: string | undefined) =>
+  cluster === undefined || cluster === name || cluster === clusterId
 const isEmpty = ({ kind }: SegmentInfo) => kind === 'empty'
 const optionFor = ({ point }: ListedPoint) => `\`at: '${formatDateMs(point.atMs)}'\``
 
@@ -99,7 +117,7 @@ function chooseLine(listings: readonly Listing[], atMs: number): Listing[] {
   if (ends.length <= 1) return ends.flatMap((end) => lineTo(end, rivals))
   if (rivals.every(({ head }) => head instanceof RefusedError)) throw rivals[0]!.head
   throw new InvalidArgumentError(
-    `The archive has several histories, of which none continues all the others: choose a timeline with \`cluster\`, or move the others out of the archive. ${describeAll(ends, listings)}`,
+    `The archive has several histories, of which none continues all the others: choose a timeline with \`cluster\`, or move the others and their predecessors out of the archive. ${describeAll(ends, listings)}`,
     'AMBIGUOUS_ARCHIVE',
   )
 }

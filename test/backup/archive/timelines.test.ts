@@ -5,7 +5,14 @@ import { expect } from 'chai'
 import { Archiver } from '../../../src/backup/archive/archiver.js'
 import { lastExpired } from '../../../src/backup/archive/retention.js'
 import { StoreSource } from '../../../src/backup/archive/store-source.js'
-import { type ArchiveOptions, openLocal, openNode, verifyArchive, verifyBackup } from '../../../src/index.js'
+import {
+  type ArchiveOptions,
+  openLocal,
+  openNode,
+  type RestoreSource,
+  verifyArchive,
+  verifyBackup,
+} from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { clock, dayMs, hourMs, minuteMs } from '../../integration/downtime/support.js'
 import { until } from '../../support/conditions.js'
@@ -106,10 +113,32 @@ describe('the timelines of an archive', () => {
     expect(await restoredContent(site.to)).to.deep.equal(last.content)
   })
 
-  for (const reason of ['has points after the fork', 'has a longer retention'])
+  for (const kind of ['local store', 'member'])
+    scenario(`are not skipped by a ${kind} whose setting still names an earlier one`, async (site) => {
+      const { timeline: cluster, at, content } = await run(site, 'a')
+      const next = await run(site, 'b', { name: 'second', restoreFrom: { from: site.to, cluster } })
+      const open = (restoreFrom: RestoreSource) => {
+        const options = { location: join(site.directory, 'third'), archive: { to: site.to } }
+        if (kind === 'local store') return openLocal({ ...options, restoreFrom })
+        return openNode({
+          ...options,
+          transport: tcp({ listen: '127.0.0.1:0' }),
+          bootstrap: { restoreFrom },
+          thread: false,
+        })
+      }
+      await expectFailure(open({ from: site.to, cluster }), 'AMBIGUOUS_ARCHIVE', new RegExp(next.timeline))
+      await using store = await open({ from: site.to, cluster, at })
+      expect(await contentOf(store.kv)).to.deep.equal(content)
+    })
+
+  for (const reason of ['has points after the fork', 'has a longer retention', 'may be idle'])
     scenario(`keep a predecessor that ${reason}`, async (site) => {
       const archive = { retentionMs: reason === 'has a longer retention' ? hourMs : 1000 }
-      const { at } = await run(site, 'a', { archive })
+      await using original = await site.open(archive)
+      await nextPoint(original)
+      await (reason === 'may be idle' ? until(() => original.archive!.ageMs > 1000) : original.close())
+      const at = original.archive!.lastPointAtMs!
       if (reason === 'has points after the fork') await run(site, 'b', { archive })
       const files = site.files()
       await using store = await openLocal({

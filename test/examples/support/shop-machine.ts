@@ -72,15 +72,9 @@ export class ShopMachine {
     return disk && new ShopMachine(id, await freeAddresses(3), disk, reaper)
   }
 
-  /** That shop has no readiness probe, but listens only when its node is ready. */
-  async startReleased(program: string, members: string): Promise<void> {
-    this.#spawn(program, { NODES: members, NODE_ID: this.id, DATA: this.location })
-    await this.waitFor(() => this.send('/spending'), 200)
-  }
-
-  /** Starts the current shop, and waits for nothing but its readiness probe. */
-  async start(variables: NodeJS.ProcessEnv): Promise<void> {
-    this.#spawn(currentShop, {
+  /** Starts a shop, by default the current one, and waits for nothing but its readiness probe. */
+  async start(variables: NodeJS.ProcessEnv, program = currentShop): Promise<void> {
+    this.#spawn(program, {
       QUORATE_ID: this.id,
       QUORATE_ZONE: this.id[0],
       QUORATE_DATA: this.location,
