@@ -112,6 +112,7 @@ describe('a bad year of the example shop', function () {
 
   async function openTheOldShop(): Promise<void> {
     await onAll((machine) => machine.start({ QUORATE_BOOTSTRAP: members(), QUORATE_ARCHIVE: archive() }, oldShop))
+    await onAll((machine) => machine.waitFor(() => machine.send('/spending'), 200))
     const post = async (path: string, body: object) =>
       expect(await machines[0]!.send(path, body)).to.include({ status: 200 })
     for (const [id, price] of Object.entries(prices)) await post('/products', { id, price, quantity: startingStock })
