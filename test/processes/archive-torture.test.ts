@@ -200,7 +200,8 @@ describe('a command', () => {
     const serve = async () => {
       const command = start('serve', ...flags, '--archive', site.to)
       const ending = endOf(command)
-      await watchOutput(command.stderr)(/archiving to/)
+      const logged = watchOutput(command.stderr)
+      await Promise.all([logged(/archiving to/), logged(/ready in cluster/)])
       command.kill('SIGTERM')
       return ending
     }
