@@ -13,7 +13,7 @@ const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'
 const strictOptions = [
   'ClearOptions Compare DeletedRange FenceOptions JobStorageOptions LifetimeOptions ListOptions',
   'LocksOptions MirrorOptions OutputScanOptions QuorateLevelOptions ScanOptions TcpClient TcpSecurity TxnRequest',
-  'EncryptionOptions ViewRange ViewWatchOptions WatchOptions WriteOptions',
+  'EncryptionOptions RestoreKeysOptions ViewRange ViewWatchOptions WatchOptions WriteOptions',
 ].flatMap((line) => line.split(' '))
 
 /**
@@ -24,7 +24,8 @@ const notOptions = [
   // Results.
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
-  'BackupProgress BackupSummary ConditionFailedError CorruptFile NoticeFields',
+  'ArchiveStatus BackupProgress BackupSummary ConditionFailedError CorruptFile NoticeFields ShutdownResult',
+  'TimelineReport',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
