@@ -158,7 +158,7 @@ export class Archiver {
     const timeoutMs = isAlone ? closeTimeoutsMs.alone : closeTimeoutsMs.withOthers
     const isStored = this.#running === undefined || (await waitAtMost(this.#runtime, timeoutMs, this.#running)) === true
     this.close()
-    // A member that has merely lost its majority has acknowledged nothing since, and another one stores the last point.
+    // The last member to close has no majority, and cannot tell whether another one has stored the last point.
     if (isStored || !(isAlone || this.#record?.isStuck || this.#tenure?.hasWaitingLastPoint)) return
     this.#closeError = this.status().error ?? `archiving took longer than ${timeoutMs} ms`
     const text = `the latest writes may be missing from the archive until archiving resumes: ${this.#closeError}`

@@ -34,7 +34,7 @@ export async function prunePredecessors(all: readonly Timeline[], own: string, r
     const itsRetentionMs = head instanceof Error ? 0 : Number(head.retentionMs ?? 0)
     // A store that has not closed may only be idle, which its next point would show.
     const silenceMs = tip!.kind === 'closing' ? 0 : maxSilenceMs
-    if (!(await span(line, Math.max(retentionMs, itsRetentionMs, silenceMs)))) return true
+    if (!(await hasExpiredPoint(line, Math.max(retentionMs, itsRetentionMs, silenceMs)))) return true
     if (head instanceof Error)
       throw new Error(`remove the expired timeline ${timeline.name} by hand: ${messageOf(head)}`, { cause: head })
     const keptFrom = Number.MAX_SAFE_INTEGER
@@ -45,8 +45,8 @@ export async function prunePredecessors(all: readonly Timeline[], own: string, r
   return false
 }
 
-/** Resolves to whether a line has an expired point. Rejects if that point lacks a segment. */
-async function span(line: readonly Listing[], retentionMs: number): Promise<boolean> {
+/** Rejects if the last expired point lacks a segment, because the line then does not span the retention. */
+async function hasExpiredPoint(line: readonly Listing[], retentionMs: number): Promise<boolean> {
   const all = line.flatMap(listedPointsOf).filter(({ point }) => point.kind !== 'empty')
   const points = all.map(({ point }) => point)
   const expired = all[lastExpired(points, retentionMs)]

@@ -132,8 +132,11 @@ export class Tenure {
     const writer = this.#writer
     const hadOwnPoint = writer.hasOwnPoint
     try {
-      do if (!writer.hasWork) return undefined
-      while (!(await writer.step()))
+      // A step that only reads changes does not show that the destination works.
+      for (let hasUsedDestination = false; !hasUsedDestination; ) {
+        if (!writer.hasWork) return undefined
+        hasUsedDestination = await writer.step()
+      }
     } catch (error) {
       if (!(error instanceof RefusedError && this.hasWaitingLastPoint)) throw error
       this.isRefused = true

@@ -112,22 +112,17 @@ export async function planStartup(
   if (listed !== undefined) checkListed(nodeId, listed)
   const path = bootstrap?.restoreFrom
   const restoreSetting =
-    stored === undefined || listApplies
-      ? path && encodeSetting(path)
-      : await checkRestoreSetting(directory, stored.map, path)
+    stored !== undefined && !listApplies
+      ? await checkRestoreSetting(directory, stored.map, path)
+      : path === undefined
+        ? undefined
+        : encodeSetting(path)
   const backupId = path !== undefined && listApplies ? await identifyBackup(path) : undefined
   const needsNetwork =
     stored === undefined
       ? listed === undefined || listed.nodes.length === 1
       : !isBootstrapping && isOutdated(stored.map)
-  return {
-    nodeId,
-    stored,
-    listed: listed && withRestore(listed, backupId),
-    backupId,
-    restoreSetting: restoreSetting || undefined,
-    needsNetwork,
-  }
+  return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, restoreSetting, needsNetwork }
 }
 
 /** Resolves to the setting that a directory with data must record. */
