@@ -76,7 +76,7 @@ export async function measureCheckpoints(
   const startedMs = performance.now()
   const capture = captureState(copy, 1)
   let readBytes = 0
-  for (let after: Uint8Array | null = null; ; ) {
+  for (let after: Uint8Array | null = null; ;) {
     const { records, isLast } = await capture.read(after, 256 * 1024)
     for (const [key, value] of records) readBytes += key.length + value.length
     after = records.at(-1)?.[0] ?? after

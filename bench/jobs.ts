@@ -55,9 +55,9 @@ function numbers(): (below: number) => number {
 
 function write(path: string, bytes: number, line: () => string): void {
   const file = openSync(path, 'w')
-  for (let written = 0; written < bytes; ) {
+  for (let written = 0; written < bytes;) {
     const lines: string[] = []
-    for (let length = 0; length < Math.min(1_000_000, bytes - written); ) {
+    for (let length = 0; length < Math.min(1_000_000, bytes - written);) {
       lines.push(line())
       length += lines.at(-1)!.length
     }

@@ -88,7 +88,7 @@ async function writeSales(path: string, bytes: number, hasQuotes: boolean): Prom
   const random = new SeededRandom(1, 'sales')
   const file = await open(path, 'w')
   await file.write('id,address,city,amount\n')
-  for (let id = 0, written = 0; written < bytes; ) {
+  for (let id = 0, written = 0; written < bytes;) {
     const rows = Array.from({ length: 1000 }, () => {
       const house = ++id % 200 === 0 && hasQuotes ? '""The Elms""' : `house ${random.integer(1, 99)}`
       const amount = (random.integer(1, 999_999) / 100).toFixed(2)

@@ -1,6 +1,6 @@
 /**
  * Compiles quorate's build of classic-level from the installed package's source and `changes.mjs`, into `dist/native`.
- * It needs only a C++17 compiler: `$CXX` or `c++` for this machine, and `zig` for the binaries that the package ships.
+ * It needs only a C++23 compiler: `$CXX` or `c++` for this machine, and `zig` for the binaries that the package ships.
  *
  * Invariants:
  * 1. The installed classic-level is only read, so an application's own use of it is not affected.
@@ -24,7 +24,7 @@ import { smallPageChanges } from './small-pages.mjs'
 /** @typedef {{ define: string, snappy: string, link: string[] }} System */
 
 /**
- * The binaries in a published package, with zig's names for them. Node.js 20 itself needs glibc 2.28.
+ * The binaries in a published package, with zig's names for them. Node.js 26 itself needs glibc 2.28.
  * @type {Record<string, string>}
  */
 export const shippedTargets = {
@@ -141,7 +141,7 @@ function flagsFor(system, original) {
   const defines = ['LEVELDB_PLATFORM_POSIX', 'SNAPPY', 'HAVE_CONFIG_H', '_FILE_OFFSET_BITS=64', system.define]
   return [
     // Hidden symbols cannot be confused with those of the stock binary, if the application loads that too.
-    ...['-std=gnu++17', '-O2', '-w', '-fPIC', '-fvisibility=hidden', '-fno-exceptions', '-fno-rtti'],
+    ...['-std=gnu++23', '-O2', '-w', '-fPIC', '-fvisibility=hidden', '-fno-exceptions', '-fno-rtti'],
     ...includes.map((path) => `-I${path}`),
     ...defines.map((name) => `-D${name}`),
   ]

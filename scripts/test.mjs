@@ -78,7 +78,7 @@ function removeStaleOutput() {
 
 function build() {
   removeStaleOutput()
-  const compiler = require.resolve('typescript/bin/tsc')
+  const compiler = join(require.resolve('typescript-7/package.json'), '../bin/tsc')
   const steps = [['scripts/native.mjs'], [compiler, '-p', 'tsconfig.json'], ['scripts/bundle.mjs']]
   return steps.every((args) => spawnSync(process.execPath, args, { cwd: root, stdio: 'inherit' }).status === 0)
 }

@@ -32,7 +32,7 @@ async function writeOldStore(location: string, count: number): Promise<void> {
     await level.put(Buffer.from([0]), Buffer.from([0x4c, version, shards, 0, 0, 0, 0, 0, 0, 0, 0]))
     await level.put(ownKey('a'), index)
     await level.put(Buffer.concat([ownKey('f'), index]), Buffer.alloc(0))
-    for (let at = 0; at < count; ) {
+    for (let at = 0; at < count;) {
       const batch = level.batch()
       // Keys are written out of order, as applications write them.
       for (let bytes = 0; bytes < 4 * 1024 * 1024 && at < count; at++, bytes += valueBytes) {

@@ -6,7 +6,7 @@
  */
 import { execFileSync } from 'node:child_process'
 import { closeSync, open, openSync, rmSync } from 'node:fs'
-import { type IntervalHistogram, monitorEventLoopDelay } from 'node:perf_hooks'
+import { type ELDHistogram, monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { Handlers } from '../../scripts/child.js'
@@ -25,7 +25,7 @@ export interface LoopDelay {
 
 async function blockEventLoop(blockMs: number, pauseMs: number, signal: AbortSignal): Promise<void> {
   const cell = new Int32Array(new SharedArrayBuffer(4))
-  for (let remainingMs = 0; ; ) {
+  for (let remainingMs = 0; ;) {
     const offsetMs = pauseMs * Math.random()
     await sleep(remainingMs + offsetMs, undefined, { signal }).catch(() => {})
     remainingMs = pauseMs - offsetMs
@@ -46,7 +46,7 @@ async function occupyPoolThread(pipe: string, callMs: number, signal: AbortSigna
 
 /** Returns the application's commands. Its named pipes get paths that start with `pathPrefix`. */
 export function applicationHandlers(pathPrefix: string): Handlers {
-  let delay: IntervalHistogram
+  let delay: ELDHistogram
   let stopping = new AbortController()
   let working: Promise<unknown> | undefined
   return {

@@ -24,7 +24,7 @@ export class RedisConnection {
 
   private constructor(socket: Socket) {
     this.#socket = socket
-    socket.on('data', (chunk) => this.#receive(chunk))
+    socket.on('data', (chunk: Buffer) => this.#receive(chunk))
     socket.on('close', () => this.#fail(new Error('Redis closed the connection')))
   }
 

@@ -40,7 +40,7 @@ export function quorateReports(kv: Store): ReportStore {
 /** etcd keeps all versions until they are compacted, so its snapshot is the revision of a linearizable read. */
 export function etcdReports(connection: EtcdConnection): ReportStore {
   const scan = async (revision = 0) => {
-    for (let [count, gte] = [0, Buffer.from(prefix)]; ; ) {
+    for (let [count, gte] = [0, Buffer.from(prefix)]; ;) {
       // etcd walks its index to the end of the range for each page, so large pages suit it best.
       const page = await connection.range(gte, Buffer.from(`${prefix}~`), 10_000, revision)
       if (page.length === 0) return count

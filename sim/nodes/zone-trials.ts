@@ -38,7 +38,7 @@ async function awaitQuiet(environment: ZoneEnvironment): Promise<void> {
   const { epoch: firstEpoch, nodes, groups, replicas, shards } = map()
   // Every node may report back, and every replica and shard may move twice.
   const lastEpoch = firstEpoch + nodes.length + 2 * (groups.length * replicas + shards)
-  for (let changedUs = world.nowUs; world.nowUs - changedUs < quietUs; ) {
+  for (let changedUs = world.nowUs; world.nowUs - changedUs < quietUs;) {
     const { epoch } = map()
     if (epoch > lastEpoch)
       checker.violation('Z2', `The cluster map keeps changing without a fault\n${describeCluster(environment)}`)

@@ -158,7 +158,7 @@ async function* blocksOf(
     yield counted(encoder.head({ id: runtime.randomBytes(backupIdBytes), clusterId, shards, takenAtMs }), 0)
     let revision = 0
     // Read the parts round-robin, so that no node has to hold its part much longer than the others.
-    for (let unfinished = [...parts]; unfinished.length > 0; ) {
+    for (let unfinished = [...parts]; unfinished.length > 0;) {
       for (const part of unfinished) {
         const records = await part.next(signal)
         if (records === null) {

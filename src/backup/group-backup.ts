@@ -103,7 +103,7 @@ export class GroupBackup {
    * too large to read through for one chunk.
    */
   async *#backupRecords(first: string): AsyncGenerator<KeyedRecord & { readonly shard: number }, void> {
-    for (let from: string | null = first; from !== null; ) {
+    for (let from: string | null = first; from !== null;) {
       const records = this.#store.records(from, internalKeysPrefix)
       let skipped = 0
       from = null

@@ -54,7 +54,7 @@ export class Spool {
 
 /** Reads an open file from its start, and leaves it open. */
 export async function* chunksOf(file: FileHandle): AsyncGenerator<Uint8Array, void> {
-  for (let position = 0; ; ) {
+  for (let position = 0; ;) {
     const { buffer, bytesRead } = await file.read(Buffer.allocUnsafe(chunkBytes), 0, chunkBytes, position)
     if (bytesRead === 0) return
     position += bytesRead

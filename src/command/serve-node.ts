@@ -106,7 +106,7 @@ async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
 }
 
 async function logUntilReady(node: Node, signal: AbortSignal, report: (text: string) => void): Promise<void> {
-  for (let reported = ''; ; ) {
+  for (let reported = ''; ;) {
     try {
       await node.ready({ signal, timeoutMs: waitingReportMs })
       return report(`ready in cluster ${node.status().clusterId}`)

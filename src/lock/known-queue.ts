@@ -16,7 +16,7 @@ export class ByRevision<Item extends { readonly revision: number }> {
 
   countBefore({ revision }: { readonly revision: number }): number {
     let low = 0
-    for (let high = this.items.length; low < high; ) {
+    for (let high = this.items.length; low < high;) {
       const middle = (low + high) >>> 1
       if (this.items[middle]!.revision < revision) low = middle + 1
       else high = middle

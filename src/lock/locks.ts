@@ -85,7 +85,9 @@ interface Target {
   readonly permits?: number
 }
 
-class KVLocks extends EventEmitter<LocksEvents> implements Locks {
+class KVLocks extends EventEmitter implements Locks {
+  // The `on` of a typed emitter accepts any name, so it does not fit the stricter one of `Locks`.
+  declare emit: EventEmitter<LocksEvents>['emit']
   readonly metrics = new LockMetrics()
   readonly #context: LockContext
   readonly #ttlMs: number

@@ -53,8 +53,7 @@ export interface RunOptions extends AcquireOptions {
  * In both cases the work may have overlapped with another holder's.
  */
 export type ReleaseResult =
-  | { readonly released: true; readonly lost?: undefined }
-  | { readonly released: false; readonly lost: LockLostError }
+  { readonly released: true; readonly lost?: undefined } | { readonly released: false; readonly lost: LockLostError }
 
 /**
  * A granted lock. A lock is a lease: a holder that stalls for longer than the TTL loses the lock, and finds out only

@@ -198,7 +198,7 @@ export async function cancelRemoteJob(
     messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
   const takeoverDeadlineMs = runtime.nowMs() + timing.record.claimMs + 2 * timing.nodeTimeoutMs
   try {
-    for (let hasBroadcast = false; !signal.aborted; ) {
+    for (let hasBroadcast = false; !signal.aborted;) {
       const record = await readRecord(kv, jobId, signal).catch(() => undefined)
       if (record?.end !== undefined) return await readOutcome(kv, jobId, record.end, signal).catch(() => undefined)
       if (record?.owner !== undefined) await sendCancel(record.owner)

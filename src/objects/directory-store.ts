@@ -94,7 +94,7 @@ async function writeAtomically(path: string, content: Uint8Array): Promise<void>
   const file = await open(partial, 'wx', 0o600)
   try {
     // `writeFile` would take a turn of the event loop for each 512 KiB.
-    for (let at = 0; at < content.length; ) at += (await file.write(content, at)).bytesWritten
+    for (let at = 0; at < content.length;) at += (await file.write(content, at)).bytesWritten
     await syncFile(file)
     await file.close()
     await rename(partial, path)

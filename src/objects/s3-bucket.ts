@@ -46,7 +46,7 @@ export class S3Bucket {
 
   /** Yields the objects and directories with a prefix, up to the next slash. A directory marker has the empty name. */
   async *list(prefix: string, signal: AbortSignal): AsyncGenerator<ListedObject> {
-    for (let token: string | undefined; ; ) {
+    for (let token: string | undefined; ;) {
       const page = await this.#listPage(prefix, token, signal)
       const nameOf = (key = '') =>
         (page.EncodingType === 'url' ? decodeURIComponent(key.replaceAll('+', ' ')) : key).slice(prefix.length)
@@ -224,7 +224,7 @@ async function requireListing<Result extends { response: unknown }>(result: Resu
 async function collect(stream: Readable): Promise<Buffer> {
   const chunks: Buffer[] = []
   const iterator = stream[Symbol.asyncIterator]()
-  for (let bytes = 0; bytes <= maxResponseBytes; ) {
+  for (let bytes = 0; bytes <= maxResponseBytes;) {
     // In older versions of the SDK, the connection's timeout ends with the headers.
     const next = await waitAtMost(systemRuntime, silenceMs, iterator.next())
     if (next === overdue) throw new Error(`the connection was silent for ${silenceMs} ms`)

@@ -95,7 +95,7 @@ export class S3File {
     if (!first?.body.length) return undefined
     return (async function* () {
       yield first.body
-      for (let position = first.body.length; position < first.size; ) {
+      for (let position = first.body.length; position < first.size;) {
         const next = await read(position)
         if (next?.etag !== first.etag || next.body.length === 0)
           throw new UnavailableError(`${url} changed while it was read`)

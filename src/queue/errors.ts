@@ -19,11 +19,7 @@ export class UnrecoverableError extends QuorateError {
 }
 
 type JobErrorCode =
-  | 'QUEUE_JOB_FAILED'
-  | 'QUEUE_JOB_CANCELLED'
-  | 'QUEUE_JOB_TIMEOUT'
-  | 'QUEUE_JOB_NOT_FOUND'
-  | 'BAD_RESULT'
+  'QUEUE_JOB_FAILED' | 'QUEUE_JOB_CANCELLED' | 'QUEUE_JOB_TIMEOUT' | 'QUEUE_JOB_NOT_FOUND' | 'BAD_RESULT'
 
 export function describeJob(queue: string, id: string): string {
   return printable(`Job ${JSON.stringify(id)} of queue ${JSON.stringify(queue)}`)

@@ -45,7 +45,7 @@ export async function locate(
   /** A status record or a scan that names such a key again is out of date. */
   const missingKeys = new Set<string | undefined>([undefined])
   // The job may be dead-lettered, retried or moved between two reads, so it is absent only after a second pass.
-  for (let misses = 0; ; ) {
+  for (let misses = 0; ;) {
     const entry = key === undefined ? undefined : await read(key)
     if (entry !== undefined) return { job: records.parse(key!)!, record: records.decode(entry), entry }
     missingKeys.add(key)

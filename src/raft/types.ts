@@ -180,13 +180,7 @@ export interface TimeoutNow extends Envelope {
 
 /** Messages that may be sent immediately. */
 export type MessageNow =
-  | PreVoteRequest
-  | PreVoteReply
-  | AppendRequest
-  | Heartbeat
-  | HeartbeatReply
-  | RaftSnapshotOffer
-  | TimeoutNow
+  PreVoteRequest | PreVoteReply | AppendRequest | Heartbeat | HeartbeatReply | RaftSnapshotOffer | TimeoutNow
 /**
  * Messages that may be sent only once the persist work of this drain and of all earlier drains is durable. If this
  * drain has no persist work, they still wait for earlier writes in flight. The host delivers messages addressed to this

@@ -63,7 +63,7 @@ export async function receiveRuns(channel: Channel, path: string): Promise<Reduc
           end += field(3)
         }
         const start = runs.get(id)!.offset + field(4) - headerBytes
-        for (let at = headerBytes; at < chunk.length; )
+        for (let at = headerBytes; at < chunk.length;)
           at += (await file.write(chunk, at, chunk.length - at, start + at)).bytesWritten
       }
   } finally {

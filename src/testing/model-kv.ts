@@ -260,7 +260,7 @@ export class ModelKV implements Store {
 
   /** Makes a write that has puts, unless one of them would bypass an index. */
   readonly #put: ModelTransactionOptions['put'] = async (puts, wait, execute) => {
-    for (const next = stepOptions(this.#options, wait); ; ) {
+    for (const next = stepOptions(this.#options, wait); ;) {
       const outcome = await this.#call('write', next(), () => {
         const guard = puts.map(({ name, viewLength }) => this.store.guards.findBypassed(name, viewLength)).find(Boolean)
         return guard === undefined ? { result: execute() } : { guard }

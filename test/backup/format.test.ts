@@ -38,7 +38,7 @@ function encode(entries: readonly SavedEntry[], perBlock: number): Buffer {
 
 /** Hands the bytes out in pieces of any size. */
 async function* pieces(bytes: Uint8Array, random: SeededRandom): AsyncGenerator<Uint8Array, void> {
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const end = at + random.integer(1, random.pick([3, 300, 30_000]))
     yield bytes.subarray(at, end)
     at = end

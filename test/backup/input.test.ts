@@ -47,7 +47,7 @@ describe('the input of a restore', () => {
 
   const accepted: Record<string, (directory: string) => RestoreInput> = {
     'a stream': () => Readable.from(backup),
-    'a web stream': () => new Blob([backup]).stream(),
+    'a web stream': () => new Blob([new Uint8Array(backup)]).stream(),
     'a compressed stream whose first chunk has one byte': () => splitAfterOneByte(compressed),
     'a function that always returns the same stream': () => {
       const stream = Readable.from(backup)

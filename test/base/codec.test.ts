@@ -38,13 +38,13 @@ function read(reader: Reader, { type, value }: Field): unknown {
 
 const plain = (value: unknown): unknown => (value instanceof Uint8Array ? Buffer.from(value).toString('hex') : value)
 
-function check(property: fc.IRawProperty<unknown>, numRuns: number): void {
-  fc.assert(property, { numRuns })
+function check<T>(property: fc.Property<T>, numRuns: number): Promise<void> {
+  return fc.assert(property, { numRuns })
 }
 
 describe('Writer and Reader', () => {
-  it('round-trip any sequence of fields, with any initial buffer size', () => {
-    check(
+  it('round-trip any sequence of fields, with any initial buffer size', async () => {
+    await check(
       fc.property(fc.array(field, { maxLength: 30 }), fc.nat({ max: 40 }), (fields, initialBytes) => {
         const writer = new Writer(initialBytes)
         for (const each of fields) write(writer, each)
@@ -57,8 +57,8 @@ describe('Writer and Reader', () => {
     )
   })
 
-  it('hazard E1.4, E1.11: detect every truncation and a trailing byte', () => {
-    check(
+  it('hazard E1.4, E1.11: detect every truncation and a trailing byte', async () => {
+    await check(
       fc.property(fc.array(field, { minLength: 1, maxLength: 6 }), (fields) => {
         const writer = new Writer()
         for (const each of fields) write(writer, each)
@@ -78,8 +78,8 @@ describe('Writer and Reader', () => {
     )
   })
 
-  it('hazard E1.8, E1.17: decode random bytes only if they are canonical, or throw CorruptionError', () => {
-    check(
+  it('hazard E1.8, E1.17: decode random bytes only if they are canonical, or throw CorruptionError', async () => {
+    await check(
       fc.property(
         fc.uint8Array({ maxLength: 40 }),
         fc.array(fc.constantFrom('u8', 'u16', 'u32', 'varint', 'bytes', 'text', 'count'), { maxLength: 8 }),

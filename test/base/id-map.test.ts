@@ -11,7 +11,7 @@ const id = fc.oneof(
 )
 
 describe('IdMap', () => {
-  it('behaves like a Map', () => {
+  it('behaves like a Map', async () => {
     const steps = fc.array(fc.tuple(fc.boolean(), id), { maxLength: 400 })
     const holds = (taken: [boolean, number][]) => {
       const map = new IdMap<string>()
@@ -33,7 +33,7 @@ describe('IdMap', () => {
       map.clear()
       expect([map.size, map.values()]).to.deep.equal([0, []])
     }
-    fc.assert(fc.property(steps, holds), { numRuns: 300 })
+    await fc.assert(fc.property(steps, holds), { numRuns: 300 })
   })
 
   it('shrinks after a burst', () => {

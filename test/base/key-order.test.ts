@@ -13,7 +13,7 @@ const keysOf = ({ reads, writes }: Call) => [...reads, ...writes]
 const blocks = (one: Call, other: Call) => one.writes.some((key) => keysOf(other).includes(key))
 
 describe('KeyOrder', () => {
-  it('lets a call proceed once, when no earlier call conflicts with it', () => {
+  it('lets a call proceed once, when no earlier call conflicts with it', async () => {
     const keys = fc.array(fc.constantFrom(...'abcd'), { maxLength: 2 })
     const steps = fc.array(fc.oneof(fc.record({ reads: keys, writes: keys }), fc.nat()), { minLength: 10 })
     const property = fc.property(steps, (all) => {
@@ -41,6 +41,6 @@ describe('KeyOrder', () => {
       for (const call of calls) call.leave()
       expect(order.isEmpty).to.equal(true)
     })
-    fc.assert(property, { numRuns: 500 })
+    await fc.assert(property, { numRuns: 500 })
   })
 })

@@ -110,7 +110,7 @@ describe('the example shop', function () {
         expect(best.entries.map(({ value }) => value)).to.deep.equal(spent.sort((left, right) => right - left))
 
         const listed: string[] = []
-        for (let cursor: string | undefined = ''; cursor !== undefined; ) {
+        for (let cursor: string | undefined = ''; cursor !== undefined;) {
           const page = (await send(0, `/orders?user=ada&limit=3&cursor=${cursor}`)).body as Page<{ value: Order }>
           listed.push(...page.entries.map(({ value }) => value.id))
           cursor = page.next

@@ -6,7 +6,7 @@ import { fc } from '../support/fast-check.js'
 const text = (minLength: number) => fc.string({ unit: fc.constantFrom(...'ab\xff'), minLength, maxLength: 4 })
 
 describe('a set of index guards', () => {
-  it('finds the longest other guard over a key, and lifts one only up to its revision', () => {
+  it('finds the longest other guard over a key, and lifts one only up to its revision', async () => {
     const step = fc.record({
       isSet: fc.boolean(),
       prefix: text(1),
@@ -14,7 +14,7 @@ describe('a set of index guards', () => {
       name: text(0),
       viewLength: fc.nat(3),
     })
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 150, size: 'max' }), (steps) => {
         const set = new GuardSet()
         const revisions = new Map<string, number>()

@@ -232,7 +232,7 @@ describe('the values of a job', () => {
     expect(line(latin1('\xfc\t'), latin1('\xf6'), 'tsv', bytes)).to.equal('\xfc\\t\t\xf6\n')
   })
 
-  it('are written as JSON.stringify writes them, where that loses nothing (random)', () => {
+  it('are written as JSON.stringify writes them, where that loses nothing (random)', async () => {
     const special = [
       new Stamp(),
       new Point(),
@@ -245,7 +245,7 @@ describe('the values of a job', () => {
     ]
     for (const value of [...special, special, runInNewContext('({ a: [{}] })')])
       expect(jsonText(value)).to.equal(JSON.stringify(value))
-    fc.assert(fc.property(fc.jsonValue(), (value) => jsonText(value) === JSON.stringify(value)))
+    await fc.assert(fc.property(fc.jsonValue(), (value) => jsonText(value) === JSON.stringify(value)))
   })
 
   it('give combine the same results however a task holds them, even if map reuses an object', async () => {

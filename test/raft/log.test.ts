@@ -17,8 +17,8 @@ const command: fc.Arbitrary<Command> = fc.oneof(
 )
 
 describe('raft log', () => {
-  it('hazard D2.16: matches a plain array under random appends, truncations and evictions', () => {
-    fc.assert(
+  it('hazard D2.16: matches a plain array under random appends, truncations and evictions', async () => {
+    await fc.assert(
       fc.property(
         fc.array(command, { minLength: 1, maxLength: 120 }),
         fc.nat(5),

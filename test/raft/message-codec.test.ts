@@ -120,8 +120,8 @@ function plain(value: unknown): unknown {
 }
 
 describe('raft message codec', () => {
-  it('round-trips any sequence of messages', () => {
-    fc.assert(
+  it('round-trips any sequence of messages', async () => {
+    await fc.assert(
       fc.property(fc.array(message, { minLength: 1, maxLength: 4 }), (messages) => {
         const writer = new Writer()
         for (const each of messages) encodeMessage(writer, each)
@@ -133,8 +133,8 @@ describe('raft message codec', () => {
     )
   })
 
-  it('hazard E1.8: decodes random bytes only if they are a canonical message, and otherwise rejects them', () => {
-    fc.assert(
+  it('hazard E1.8: decodes random bytes only if they are a canonical message, and otherwise rejects them', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 60 }), fc.integer({ min: 0, max: 11 }), (bytes, type) => {
         const buffer = new Uint8Array([type, ...bytes])
         const reader = new Reader(buffer)
@@ -150,8 +150,8 @@ describe('raft message codec', () => {
     )
   })
 
-  it('rejects every truncated message, and decodes or rejects one with any flipped bit', () => {
-    fc.assert(
+  it('rejects every truncated message, and decodes or rejects one with any flipped bit', async () => {
+    await fc.assert(
       fc.property(message, fc.nat(), fc.nat(7), (value, position, bit) => {
         const bytes = encode(value)
         for (let length = 0; length < bytes.length; length++) {
@@ -168,8 +168,8 @@ describe('raft message codec', () => {
     )
   })
 
-  it('round-trips entries without copying their data', () => {
-    fc.assert(
+  it('round-trips entries without copying their data', async () => {
+    await fc.assert(
       fc.property(entries, (list) => {
         const writer = new Writer()
         encodeEntries(writer, list)
@@ -200,8 +200,8 @@ describe('raft message codec', () => {
     .record({ voters: ids, learners: ids, votersOutgoing: ids })
     .map((lists) => ({ ...lists, learners: lists.learners.filter((id) => !lists.voters.includes(id)) }))
 
-  it('round-trips configurations, even without voters', () => {
-    fc.assert(
+  it('round-trips configurations, even without voters', async () => {
+    await fc.assert(
       fc.property(
         configuration,
         (value) => void expect(decodeConfiguration(encodeConfiguration(value))).to.deep.equal(value),
@@ -209,8 +209,8 @@ describe('raft message codec', () => {
     )
   })
 
-  it('decodes random or truncated bytes only if they are a canonical configuration', () => {
-    fc.assert(
+  it('decodes random or truncated bytes only if they are a canonical configuration', async () => {
+    await fc.assert(
       fc.property(configuration, fc.uint8Array({ maxLength: 20 }), fc.nat(), (value, noise, position) => {
         const bytes = Buffer.from(encodeConfiguration(value))
         for (let length = 0; length < bytes.length; length++)

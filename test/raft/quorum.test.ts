@@ -27,8 +27,8 @@ const numbersOfVoters = fc
   .map((numbers) => new Map(ids.map((id, at) => [id, numbers[at]!])))
 
 describe('raft quorum', () => {
-  it('hazard D2.15: matches the naive definition for 0 to 7 voters', () => {
-    fc.assert(
+  it('hazard D2.15: matches the naive definition for 0 to 7 voters', async () => {
+    await fc.assert(
       fc.property(fc.integer({ min: 0, max: 7 }), numbersOfVoters, (count, numbers) => {
         const voters = ids.slice(0, count)
         expect(majorityValue(voters, (id) => numbers.get(id)!)).to.equal(naiveMajority(voters, numbers))
@@ -37,8 +37,8 @@ describe('raft quorum', () => {
     )
   })
 
-  it('hazard D2.15: needs both majorities while a joint configuration is in force', () => {
-    fc.assert(
+  it('hazard D2.15: needs both majorities while a joint configuration is in force', async () => {
+    await fc.assert(
       fc.property(
         fc.subarray(ids, { minLength: 1 }),
         fc.subarray(ids),
@@ -56,8 +56,8 @@ describe('raft quorum', () => {
     )
   })
 
-  it('any two quorums share a voter', () => {
-    fc.assert(
+  it('any two quorums share a voter', async () => {
+    await fc.assert(
       fc.property(fc.subarray(ids, { minLength: 1 }), fc.subarray(ids), fc.subarray(ids), (voters, one, other) => {
         const configuration: Configuration = { voters, votersOutgoing: [], learners: [] }
         const areQuorums =

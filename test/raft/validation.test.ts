@@ -154,8 +154,8 @@ describe('raft validation', () => {
     { weight: 1, arbitrary: fc.constant('win' as const) },
   )
 
-  it('hazard E1.24: keeps its invariants for any message and role, and throws only on a conflict with committed or acknowledged entries', () => {
-    fc.assert(
+  it('hazard E1.24: keeps its invariants for any message and role, and throws only on a conflict with committed or acknowledged entries', async () => {
+    await fc.assert(
       fc.property(fc.array(anyAct, { minLength: 1, maxLength: 60 }), (acts) => {
         const solo = new Solo({ terms: [1, 1, 2] })
         let { term, commitIndex } = solo.core

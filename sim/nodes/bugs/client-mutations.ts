@@ -173,7 +173,7 @@ export const clientMutations: readonly NodeMutation[] = [
       seams.replace(KeySpans, 'find', () => () => null)
       seams.replace(StateStore, 'visit', (visit) => {
         return async function (read, visitor) {
-          for (let rest = read; ; ) {
+          for (let rest = read; ;) {
             let last = ''
             let wantsMore = false
             const isComplete = await visit.call(this, rest, (key, record) => {

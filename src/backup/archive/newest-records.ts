@@ -78,7 +78,7 @@ export class NewestRecords {
 function recordsOf(page: Uint8Array): PageRecord[] {
   const buffer = asBuffer(page)
   const records: PageRecord[] = []
-  for (const reader = new Reader(page); reader.remaining > 0; ) {
+  for (const reader = new Reader(page); reader.remaining > 0;) {
     const start = reader.position
     const revision = reader.varint()
     records.push({ revision, key: readChangeKey(reader), text: buffer.toString('latin1', start, reader.position) })

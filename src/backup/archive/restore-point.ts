@@ -94,7 +94,7 @@ async function collect(
 function entriesOf(page: Uint8Array, { timesMs }: Point): Uint8Array[] {
   const writer = new Writer(page.length + 1024)
   const ends: number[] = []
-  for (const reader = new Reader(page); reader.remaining > 0; ) {
+  for (const reader = new Reader(page); reader.remaining > 0;) {
     const revision = reader.varint()
     const { kind, key, version, deadlineMs, value } = readChange(reader)
     if (value === null) continue

@@ -79,7 +79,7 @@ export class StoreSource {
     for (const [shard, revision] of point.resolved) until[shard] = Math.max(until[shard]!, revision)
     if (from.some((position, shard) => position > until[shard]!)) return null
     const pages: Uint8Array[] = []
-    for (let positions = from; ; ) {
+    for (let positions = from; ;) {
       const behind = this.#shards.filter((shard) => positions[shard]! < until[shard]!)
       const isComplete = behind.length === 0
       if (isComplete || sizeOf(pages) >= (isLate ? lateSegmentBytes : segmentBytes))

@@ -133,7 +133,7 @@ export class Tenure {
     const hadOwnPoint = writer.hasOwnPoint
     try {
       // A step that only reads changes does not show that the destination works.
-      for (let hasUsedDestination = false; !hasUsedDestination; ) {
+      for (let hasUsedDestination = false; !hasUsedDestination;) {
         if (!writer.hasWork) return undefined
         hasUsedDestination = await writer.step()
       }
@@ -167,7 +167,7 @@ export class Tenure {
   /** `step` resolves to the delay before the next one, or to undefined if it had nothing to do. */
   async #repeat(task: Task, maxDelayMs: number, step: () => Promise<number | undefined>): Promise<void> {
     const { signal } = this.#ended
-    for (let failures = 0; !signal.aborted; ) {
+    for (let failures = 0; !signal.aborted;) {
       let delayMs: number | undefined
       try {
         delayMs = await step()

@@ -29,7 +29,7 @@ export class SortedEntries {
   /** Call it once. */
   async *read(): AsyncGenerator<NamedEntry, void> {
     for await (const page of this.#records.pages())
-      for (const reader = new Reader(page); reader.remaining > 0; ) {
+      for (const reader = new Reader(page); reader.remaining > 0;) {
         reader.varint()
         const { kind, key, deadlineMs, value } = readChange(reader)
         yield { name: key, value: value!, expiry: kind === ChangeKind.putWithTtl ? deadlineMs : undefined }

@@ -68,7 +68,7 @@ const outdated = Symbol('outdated')
 export async function checkGroup(context: ClusterContext, request: GroupCheckRequest): Promise<GroupResult> {
   const { group, repair, signal } = request
   const findings: Findings = { rebuilt: new Map(), warnings: new Set() }
-  for (let rebuilds = 0, repeats = 0; ; ) {
+  for (let rebuilds = 0, repeats = 0; ;) {
     const comparison = await compare(context, request)
     const { replicas, warnings } = comparison
     for (const warning of warnings) findings.warnings.add(warning)

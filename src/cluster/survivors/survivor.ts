@@ -81,7 +81,7 @@ export async function* entriesOf(
   firstIndex: number,
   signal?: AbortSignal,
 ) {
-  for (let next = firstIndex; next <= lastIndex; ) {
+  for (let next = firstIndex; next <= lastIndex;) {
     signal?.throwIfAborted()
     const entries = await directory.raftLog.read(group, next, lastIndex, 256 * 1024)
     if (entries.length === 0) throw new CorruptionError(`The log of group ${group} lacks entry ${next}`)

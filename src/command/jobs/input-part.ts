@@ -67,7 +67,7 @@ export async function partInput(
 /** Takes the chunks that hold the first `headBytes`, and leaves the rest in the iterator. */
 async function readHead(chunks: AsyncIterator<Uint8Array>): Promise<Buffer> {
   const taken: Uint8Array[] = []
-  for (let length = 0; length < headBytes; ) {
+  for (let length = 0; length < headBytes;) {
     const { value, done } = await chunks.next()
     if (done) break
     taken.push(value)

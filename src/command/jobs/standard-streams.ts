@@ -48,7 +48,7 @@ export function* readLines(file = 0, maxBytes = maxRecordBytes): Generator<Buffe
     length = 0
     return chunk
   }
-  for (const buffer = Buffer.allocUnsafe(bufferBytes); ; ) {
+  for (const buffer = Buffer.allocUnsafe(bufferBytes); ;) {
     const count = retryIfBusy(() => readSync(file, buffer))
     if (count === 0) break
     const filled = buffer.subarray(0, count)
@@ -98,7 +98,7 @@ export class LineWriter {
   #send(exact: Uint8Array): void {
     const bytes = this.#isTerminal ? Buffer.from(printableLines(asBuffer(exact).toString())) : exact
     try {
-      for (let done = 0; done < bytes.length; )
+      for (let done = 0; done < bytes.length;)
         done += retryIfBusy(() => writeSync(this.#file, bytes, done, bytes.length - done))
     } catch (error) {
       this.isReaderGone = (error as NodeJS.ErrnoException).code === 'EPIPE'

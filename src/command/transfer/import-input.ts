@@ -235,7 +235,7 @@ export class ImportInput {
 
   async #eachGroup(visit: (key: Uint8Array, values: Iterable<Sorted>) => unknown): Promise<void> {
     const slice = new TimeSlice()
-    for (const groups = this.#sort.groups(); groups.next(); ) {
+    for (const groups = this.#sort.groups(); groups.next();) {
       const pending = visit(groups.keyAsBytes(), groups.values() as Iterable<Sorted>)
       if (pending !== undefined) await pending
       if (slice.isExpired) await slice.next()

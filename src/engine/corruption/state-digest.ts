@@ -55,7 +55,7 @@ export interface StateDigestOptions {
 export async function digestState({ state, group, shards, pace }: StateDigestOptions): Promise<StateDigest> {
   state.machine.saveShards()
   const digester = new Digester(group, shards, state.machine.ownerships)
-  for (let isLast = false; !isLast; ) {
+  for (let isLast = false; !isLast;) {
     let records = 0
     let bytes = 0
     const read = { gte: digester.nextKey, lt: stateEnd, limit: pageRecords, pageBytes }

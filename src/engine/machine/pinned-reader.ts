@@ -77,7 +77,7 @@ export class PinnedReader {
     const { pins, pages } = this.#machine
     const { reverse } = request
     const form = request.form === ScanForm.count ? ScanForm.keys : request.form
-    for (let rest: ScanRequest = { ...request, form }; ; ) {
+    for (let rest: ScanRequest = { ...request, form }; ;) {
       const current = await pages.read(shards, shardCount, rest)
       while (pins.open.includes(this.#pin) && !this.prepare()) await yieldTick(runtime)
       if (!pins.open.includes(this.#pin)) return null

@@ -35,7 +35,7 @@ export class ShardCensus {
 
   /** Verifies every shard that has records. */
   async verifyAll(options: CensusOptions): Promise<void> {
-    for (let next = 0; ; ) {
+    for (let next = 0; ;) {
       let shard = -1
       await this.#store.visit({ gte: shardKeyPrefix(next), lt: afterShards, limit: 1 }, (key) => {
         shard = shardOfRecord(key)

@@ -56,7 +56,7 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
     const { signal } = this.#stop
     const reloads = new Reloads(this.#source.runtime, 'follow', this.#source.format.prefix)
     try {
-      for (let failures = 0; ; ) {
+      for (let failures = 0; ;) {
         try {
           if (this.#watch === null) yield* this.#load(signal)
           failures = 0

@@ -138,8 +138,7 @@ export type ViewEvent<Value, Key = string> =
 
 /** An operation of a view's `batch`. */
 export type ViewOperation<Value, Key = string> =
-  | ({ readonly put: Key; readonly value: Value } & LifetimeOptions)
-  | { readonly delete: Key }
+  ({ readonly put: Key; readonly value: Value } & LifetimeOptions) | { readonly delete: Key }
 
 /** The new values for a view's `updateMany`, one per key. Null deletes the key, and undefined leaves it unchanged. */
 export type ViewChanges<Value> = readonly (Value | null | undefined)[]
@@ -162,9 +161,7 @@ export type FollowOptions<Key = string> = Omit<ViewWatchOptions<Key>, 'cursor'> 
  * order, as puts whose `isLast` is false. At `loaded`, the copy is complete and shows one point in time.
  */
 export type FollowEvent<Value, Key = string> =
-  | ViewEvent<Value, Key>
-  | { readonly type: 'reset' }
-  | { readonly type: 'loaded'; readonly cursor: string }
+  ViewEvent<Value, Key> | { readonly type: 'reset' } | { readonly type: 'loaded'; readonly cursor: string }
 
 /** The events of `view.follow()`, for one consumer. Leaving a `for await` loop early closes it. */
 export interface ViewFollower<Value, Key = string> extends AsyncIterable<FollowEvent<Value, Key>>, AsyncDisposable {

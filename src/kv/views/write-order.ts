@@ -139,7 +139,7 @@ export class WriteOrder {
 
   /** A call that fails holds up the rest of its group, so the size of a group follows the success of the last one. */
   async #serve(series: readonly Call[], root: string): Promise<void> {
-    for (let size = this.#backend.share === undefined ? 1 : series.length; ; ) {
+    for (let size = this.#backend.share === undefined ? 1 : series.length; ;) {
       const group = series.filter(({ hasEnded }) => !hasEnded).slice(0, size)
       if (group.length === 0) return
       const sequenceKey = group.length > 1 ? sequenceKeyOf(root, this.#backend.runtime.randomBytes(12)) : undefined

@@ -238,7 +238,7 @@ export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
 /** Returns a function's body without the bodies of the functions in it. Braces in a string keep it whole. */
 function ownStatementsOf(code: string): string {
   let body = code.slice(code.indexOf('{') + 1, -1)
-  for (let before = ''; before !== body; ) {
+  for (let before = ''; before !== body;) {
     before = body
     body = body.replace(/(=>|\bfunction[\w\s]*\([^()]*\))?\s*\{([^{}]*)\}/g, (_, head, inner) =>
       head ? '' : ` ${inner} `,

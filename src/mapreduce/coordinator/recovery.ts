@@ -105,7 +105,7 @@ export class Recovery {
     const { messenger, jobId, timing } = this.#options
     const attempts: HeldAttempt[] = []
     let session = 0
-    for (let after: number | undefined = 0; after !== undefined; ) {
+    for (let after: number | undefined = 0; after !== undefined;) {
       const payload = adoptRequest.encode({ jobId, epoch: this.#epoch, after })
       const reply = await messenger.request(node.address, RecordMethod.adopt, payload, {
         lane: 'bulk',

@@ -77,11 +77,11 @@ export class CellMatcher {
     this.#nextMark = next
     if (window[start] === this.#comment) return false
     // The window ends with a line feed, at which each of these loops ends.
-    for (let column = 0; next < count && column < starts.length - 1; ) {
+    for (let column = 0; next < count && column < starts.length - 1;) {
       starts[column++] = start
       let at = marks[next++]!
       if (at === start && this.#isQuote(at)) {
-        for (at = marks[next++]!; window[at] === this.#separator; ) at = marks[next++]!
+        for (at = marks[next++]!; window[at] === this.#separator;) at = marks[next++]!
         if (window[at] !== this.#quote || marks[next++] !== ++at) return false
       }
       start = at + 1

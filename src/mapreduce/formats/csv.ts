@@ -97,7 +97,7 @@ export async function readCsv(
     layout.header.length,
   )
   const rows = new RowValues(entry, layout, mapCells)
-  for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length; )
+  for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length;)
     await mapRows(entry, layout, reader, rows, map)
 }
 

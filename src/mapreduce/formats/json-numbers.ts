@@ -61,7 +61,7 @@ export function parseExactly(text: string): unknown {
   parts.length = 0
   const root = { value: JSON.parse(marked) }
   // A reviver would overflow the stack on a deeply nested value.
-  for (const pending: Record<string, unknown>[] = [root]; pending.length > 0; ) {
+  for (const pending: Record<string, unknown>[] = [root]; pending.length > 0;) {
     const parent = pending.pop()!
     for (const name of Array.isArray(parent) ? parent.keys() : Object.keys(parent)) {
       const value = parent[name]

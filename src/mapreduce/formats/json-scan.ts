@@ -34,7 +34,7 @@ export const continues = (byte: number): boolean =>
  * the text. Inside a value, a line ending always follows an open token or precedes one that continues.
  */
 export function nextBoundary(bytes: Buffer, from: number): number {
-  for (let end = bytes.indexOf(10, from); end >= 0; ) {
+  for (let end = bytes.indexOf(10, from); end >= 0;) {
     let before = end
     while (before > 0 && isSpace(bytes[before]!)) before--
     const after = skipSpace(bytes, end)

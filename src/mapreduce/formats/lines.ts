@@ -18,7 +18,7 @@ export async function readLines(entry: Entry, map: MapRecord): Promise<void> {
   const problem = entry.findInvalidText()
   if (problem !== undefined) entry.warn(problem)
   const { text: bytes, offsetDelta } = entry
-  for (let start = 0; start < bytes.length; ) {
+  for (let start = 0; start < bytes.length;) {
     const chunk = new Chunk(bytes, start)
     while (start < chunk.end) {
       const stop = chunk.lineEndFrom(start)

@@ -38,7 +38,7 @@ function* parseFrame(magic: number): Generator<Request, void, number> {
   const dictionaryBytes = [0, 1, 2, 4][descriptor & 3] as number
   const sizeBytes = [isSingleSegment ? 1 : 0, 2, 4, 8][descriptor >> 6] as number
   yield { pass: windowBytes + dictionaryBytes + sizeBytes }
-  for (let isLast = false; !isLast; ) {
+  for (let isLast = false; !isLast;) {
     const header = yield { read: 3 }
     isLast = (header & 1) === 1
     const isOneRepeatedByte = ((header >> 1) & 3) === 1
@@ -60,7 +60,7 @@ export class ZstdFrames {
   /** Returns the parts of frames in the next chunk of the file. */
   *push(chunk: Uint8Array): Generator<FramePart> {
     let start = 0
-    for (let at = 0; ; ) {
+    for (let at = 0; ;) {
       const request = this.#request
       const wanted = ('read' in request ? request.read : request.pass) - this.#consumed
       const length = Math.min(wanted, chunk.length - at)

@@ -85,7 +85,7 @@ export async function checkForeignKeys(kv: KV, prefix: KeyLike, signal: AbortSig
 /** Yields the keys that start with `within`, but only the first of each generation. It only ever moves forward. */
 async function* contentsOf(kv: KV, prefix: KeyLike, within: Uint8Array, signal: AbortSignal) {
   const prefixBytes = toBytes(prefix).length
-  for (let gte: Uint8Array | undefined = within; gte !== undefined; ) {
+  for (let gte: Uint8Array | undefined = within; gte !== undefined;) {
     const keys: AsyncIterable<Uint8Array> = kv.keys({ prefix: within, gte, signal })
     gte = undefined
     for await (const key of keys) {

@@ -50,13 +50,13 @@ async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layo
   /** The earliest offset in the file at which the current piece may have its last line ending. */
   let earliest = from + splitBytes - 1
   let window: Buffer | undefined
-  for (let offset = from, length = headBytes; offset < file.size; ) {
+  for (let offset = from, length = headBytes; offset < file.size;) {
     window = await file.read(offset, length, window)
     const isLast = offset + window.length === file.size
     const nextIrregular = irregularityFinder(window, layout)
     const reader = new RowReader(window, layout, layout.header.length)
     let at = 0
-    for (let irregular = -1; at < window.length; ) {
+    for (let irregular = -1; at < window.length;) {
       if (irregular < at) irregular = nextIrregular(at)
       const lineEnd = earliest - offset < irregular ? window.indexOf(10, Math.max(at, earliest - offset)) : -1
       if (lineEnd >= 0 && lineEnd < irregular) at = lineEnd + 1

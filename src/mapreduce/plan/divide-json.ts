@@ -67,7 +67,7 @@ async function skipSpaceIn(file: OpenFile, from: number): Promise<number> {
 async function afterNextValue(file: OpenFile, from: number): Promise<number> {
   let previous: number | undefined
   let lineEnd = -1
-  for (let offset = from; offset < file.size; ) {
+  for (let offset = from; offset < file.size;) {
     const window = await file.read(offset, offset === from ? 4096 : windowBytes)
     for (let at = 0; at < window.length; at++) {
       const byte = window[at]!

@@ -181,7 +181,7 @@ async function sorted(names: readonly string[], slice: TimeSlice): Promise<reado
   const left = await sorted(names.slice(0, middle), slice)
   const right = await sorted(names.slice(middle), slice)
   const merged: string[] = []
-  for (let [atLeft, atRight] = [0, 0]; merged.length < names.length; ) {
+  for (let [atLeft, atRight] = [0, 0]; merged.length < names.length;) {
     const isLeft =
       atRight === right.length || (atLeft < left.length && compareTextByBytes(left[atLeft]!, right[atRight]!) <= 0)
     merged.push(isLeft ? left[atLeft++]! : right[atRight++]!)

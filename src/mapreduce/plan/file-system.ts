@@ -90,7 +90,7 @@ const chunkBytes = 64 * 1024
 export async function* chunksOf(file: FileLocation, size = Number.POSITIVE_INFINITY): AsyncGenerator<Buffer> {
   const handle = await openFile(file)
   try {
-    for (let position = 0; position < size; ) {
+    for (let position = 0; position < size;) {
       const chunk = Buffer.allocUnsafe(Math.min(chunkBytes, size - position))
       const { bytesRead } = await handle.read(chunk, 0, chunk.length, position)
       if (bytesRead === 0) return

@@ -51,7 +51,7 @@ export class OpenFile {
     this.#signal.throwIfAborted()
     const size = Math.max(0, Math.min(length, this.size - start))
     const bytes = spare !== undefined && spare.length >= size ? spare.subarray(0, size) : Buffer.allocUnsafe(size)
-    for (let done = 0; done < bytes.length; ) {
+    for (let done = 0; done < bytes.length;) {
       const { bytesRead } = await this.#handle
         .read(bytes, done, bytes.length - done, start + done)
         .catch((cause) => unreadable(this.path, cause))
@@ -63,7 +63,7 @@ export class OpenFile {
 
   /** Returns the offset after the first line ending at or after `from`, or the size of the file. */
   async afterLineEnd(from: number): Promise<number> {
-    for (let at = from; at < this.size; ) {
+    for (let at = from; at < this.size;) {
       // The first read is small: most lines are short, and a large input allocates thousands of these buffers before any
       // garbage is collected.
       const window = await this.read(at, at === from ? 1024 : 64 * 1024)

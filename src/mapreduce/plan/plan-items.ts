@@ -93,7 +93,7 @@ class SpooledSplit implements HeldSplit {
 
   async read(offset: number, length: number): Promise<Uint8Array> {
     const result = new Uint8Array(length)
-    for (let done = 0; done < length; ) {
+    for (let done = 0; done < length;) {
       const { bytesRead } = await this.#file.read(result, done, length - done, this.#start + offset + done)
       if (bytesRead === 0)
         throw new InvalidArgumentError('The temporary file that holds the input was truncated', 'INPUT_CHANGED')

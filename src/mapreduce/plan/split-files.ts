@@ -102,7 +102,7 @@ export function readSplitFiles({ pieces, digest }: SplitFiles): Uint8Array | und
       try {
         const found = fstatSync(file)
         if (!found.isFile() || (digest === undefined && !isAsPlanned(piece, found))) return undefined
-        for (let done = 0; done < piece.length; ) {
+        for (let done = 0; done < piece.length;) {
           const read = readSync(file, into, done, piece.length - done, piece.start + done)
           if (read === 0) return undefined
           done += read
@@ -173,7 +173,7 @@ export class FilesSplit implements HeldSplit {
   /** Returns the index of the last piece that starts at or before an offset. */
   #pieceAt(offset: number): number {
     let low = 0
-    for (let high = this.#starts.length; high - low > 1; ) {
+    for (let high = this.#starts.length; high - low > 1;) {
       const middle = (low + high) >> 1
       if ((this.#starts[middle] as number) <= offset) low = middle
       else high = middle
@@ -216,7 +216,7 @@ async function readPiece({ file }: Piece, into: Uint8Array, position: number): P
   try {
     const found = await handle.stat().catch(failed)
     if (!found.isFile() || !isAsPlanned(file, found)) changed(file.path)
-    for (let done = 0; done < into.length; ) {
+    for (let done = 0; done < into.length;) {
       const { bytesRead } = await handle.read(into, done, into.length - done, position + done).catch(failed)
       if (bytesRead === 0) changed(file.path)
       done += bytesRead

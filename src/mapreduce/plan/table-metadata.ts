@@ -56,7 +56,7 @@ async function readText(fs: FileSystem, path: string): Promise<string> {
   const bytes = Buffer.alloc(size)
   const file = await fs.open(path, constants.O_RDONLY)
   try {
-    for (let at = 0; at < size; ) {
+    for (let at = 0; at < size;) {
       const { bytesRead } = await file.read(bytes, at, size - at, at)
       if (bytesRead === 0) throw new RangeError(`${path} was truncated`)
       at += bytesRead

@@ -64,7 +64,7 @@ export async function encodeResult(result: JobResult, hasRemoteCaller: boolean):
     const batch = valueToBytes(pairs.slice(at, at + pairsPerBatch))
     if (!hasRemoteCaller && bytes + batch.length > pieceBytes)
       return [valueToBytes({ result: withoutPairs } satisfies StoredOutcome)]
-    for (let done = 0; done < batch.length; ) {
+    for (let done = 0; done < batch.length;) {
       if (bytes === pieceBytes) close()
       const fragment = batch.subarray(done, done + pieceBytes - bytes)
       pending.push(fragment)

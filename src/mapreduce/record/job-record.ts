@@ -43,14 +43,7 @@ const pieceBytes = 64 * 1024
 const refreshBytes = 512 * 1024
 
 export type RecordKey =
-  | 'claim'
-  | 'options'
-  | 'history'
-  | 'run'
-  | 'marked'
-  | 'end'
-  | `end/${number}`
-  | `journal/${string}`
+  'claim' | 'options' | 'history' | 'run' | 'marked' | 'end' | `end/${number}` | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`

@@ -60,7 +60,7 @@ export class RunDecompressor {
   }
 
   read(into: Buffer, start: number, length: number): void {
-    for (let done = 0; done < length; ) {
+    for (let done = 0; done < length;) {
       if (this.#block.length === 0) this.#next()
       const copied = this.#block.copy(into, start + done, 0, length - done)
       this.#block = this.#block.subarray(copied)

@@ -58,7 +58,7 @@ export class ListedPairs implements BufferedPairs {
     const spans = this.#spans
     const bytes = this.#bytes.view()
     const order = orderOfKeys(bytes, spans, count)
-    for (let at = 0, prefetched = 0; at < count; ) {
+    for (let at = 0, prefetched = 0; at < count;) {
       if (at >= prefetched) prefetched = prefetchKeys(bytes, spans, order, at)
       const first = order[at] as number
       let next = at + 1

@@ -299,7 +299,7 @@ function verify(source: RunSource): void {
       throw new CorruptRunError(source, `it has ${source.bytes.length} bytes instead of ${source.length}`)
     checksum = crc32(source.bytes)
   } else {
-    for (let at = 0; at < source.length; ) {
+    for (let at = 0; at < source.length;) {
       const wanted = Math.min(scratch.length, source.length - at)
       try {
         readFully(source.file as number, scratch, 0, wanted, (source.offset as number) + at)

@@ -38,7 +38,7 @@ export function receiveFrames(channel: Readable, onFrame: (frame: Buffer) => voi
   let filled = 0
   channel.on('data', (chunk: Buffer) => {
     try {
-      for (let at = 0; at < chunk.length; ) {
+      for (let at = 0; at < chunk.length;) {
         const copied = chunk.copy(target, filled, at)
         at += copied
         filled += copied

@@ -24,9 +24,7 @@ export interface ProcessRequest {
 
 /** `loaded` precedes the response, unless the job cannot be loaded. After `uncaught`, the process exits. */
 export type ProcessMessage =
-  | TaskResponse
-  | { readonly kind: 'loaded' }
-  | { readonly kind: 'uncaught'; readonly failure: Failure }
+  TaskResponse | { readonly kind: 'loaded' } | { readonly kind: 'uncaught'; readonly failure: Failure }
 
 const state = new ProcessState(new SharedArrayBuffer(stateBytes))
 startWatchdog(state, Number(process.argv[2]))

@@ -87,7 +87,7 @@ export class TaskOutput {
 }
 
 function writeFully(file: number, bytes: Uint8Array): void {
-  for (let done = 0; done < bytes.length; ) done += writeSync(file, bytes, done, bytes.length - done)
+  for (let done = 0; done < bytes.length;) done += writeSync(file, bytes, done, bytes.length - done)
 }
 
 export function writeFile(path: string, bytes: Uint8Array): void {

@@ -36,7 +36,7 @@ export class StoredFile {
   /** Copies the file to `path`. Resolves to false if a piece is missing. */
   async download(bytes: number, path: string): Promise<boolean> {
     await writeFile(path, '')
-    for (let offset = 0; offset < bytes; ) {
+    for (let offset = 0; offset < bytes;) {
       const piece = await this.#retry((signal) => this.#kv.get(`${this.#prefix}${offset}`, { signal }))
       if (piece === undefined) return false
       await appendFile(path, piece.value)

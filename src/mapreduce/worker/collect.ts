@@ -45,7 +45,7 @@ export async function collect(context: FetchContext, source: Source, path: strin
     }
     const pieces: Promise<Uint8Array>[] = []
     let requested = 0
-    for (let written = 0; written < length; ) {
+    for (let written = 0; written < length;) {
       while (pieces.length < maxPiecesInFlight && requested < length) {
         pieces.push(request(requested))
         requested += limits.maxPieceBytes

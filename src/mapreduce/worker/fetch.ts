@@ -200,7 +200,7 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
       fetchedBytes += run.length
     }
     targets[position] = total
-    for (let offset = 0; offset < run.length; ) {
+    for (let offset = 0; offset < run.length;) {
       let batch = open[run.node]
       if (batch === undefined || batch.bytes >= limits.maxPieceBytes || batch.items.length >= 1000) {
         batch = { node: run.node, items: [], bytes: 0 }
@@ -325,7 +325,7 @@ class FileTarget implements Target {
   }
 
   async write(bytes: Uint8Array, position: number): Promise<void> {
-    for (let done = 0; done < bytes.length; ) {
+    for (let done = 0; done < bytes.length;) {
       done += (await this.#file.write(bytes, done, bytes.length - done, position + done)).bytesWritten
     }
   }

@@ -176,7 +176,7 @@ async function readRange(path: string, into: Uint8Array, position: number): Prom
   try {
     const file = await open(path, 'r')
     try {
-      for (let done = 0; done < into.length; ) {
+      for (let done = 0; done < into.length;) {
         const { bytesRead } = await file.read(into, done, into.length - done, position + done)
         if (bytesRead === 0) throw new Error('the file has been truncated')
         done += bytesRead

@@ -198,7 +198,7 @@ export class Link<Local extends Functions<Local>, Remote extends Functions<Remot
       items[index] = Buffer.from(bytes, offset, length)
       offset += length
     }
-    for (let index = 0; index < items.length && this.#closed === null; ) {
+    for (let index = 0; index < items.length && this.#closed === null;) {
       const end = index + 4 + (items[index + 3] as number)
       try {
         const values = items.slice(index + 4, end)

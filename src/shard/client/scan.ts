@@ -165,7 +165,7 @@ class Scan {
   async *entries(): AsyncGenerator<KeyValue, void, void> {
     const { signal } = this.#options
     try {
-      for (this.#start(); this.#remaining > 0; ) {
+      for (this.#start(); this.#remaining > 0;) {
         if (signal?.aborted) throw signal.reason
         const entry = this.take()
         if (entry !== undefined) yield entry

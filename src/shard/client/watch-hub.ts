@@ -217,7 +217,7 @@ export class WatchHub implements WatchGroupHost {
 
   /** Sends the part of the range list that the node lacks with each poll, and repeats until the node has all of it. */
   async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
-    for (let target = node; ; ) {
+    for (let target = node; ;) {
       const list = this.#list
       const { ranges, progressByNode } = list
       const { length } = ranges

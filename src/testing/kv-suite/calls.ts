@@ -233,7 +233,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       test('a counter built on conditional writes loses no increments', async (context) => {
         const other = await context.another()
         const count = async (kv: KV) => {
-          for (let done = 0; done < 20; ) {
+          for (let done = 0; done < 20;) {
             const seen = await kv.get(context.key('count'))
             const next = Number(seen === undefined ? '0' : text(seen.value)) + 1
             try {

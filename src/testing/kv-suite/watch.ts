@@ -243,7 +243,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       // have too.
       const names = [...Array.from({ length: 10 }, (_, number) => `k${number}`), 'end']
       for (const name of names) await kv.put(key(name), 'final')
-      for (let left = names.length; left > 0; ) {
+      for (let left = names.length; left > 0;) {
         const [event] = (await take(watch, 1)) as [WatchPut | WatchDelete]
         if (event.type === 'put' && text(event.value) === 'final') left--
         if (event.revision <= (copy.get(hex(event.key))?.revision ?? 0)) continue

@@ -206,7 +206,7 @@ export class OutgoingStreams {
     // A small window admits fewer chunks than there are streams, and each must show progress.
     active.sort((one, other) => one.lastWrite - other.lastWrite)
     const windowBytes = this.#window.bytesAt(sentMs)
-    for (let wrote = true; wrote; ) {
+    for (let wrote = true; wrote;) {
       wrote = false
       for (const stream of active) {
         if (stream.next >= stream.count) continue

@@ -84,7 +84,7 @@ function expiryOf({ x509 }: Certificate): number {
  */
 function pathOf(own: Certificate, authorities: readonly Certificate[], chain: readonly Certificate[]): Certificate[] {
   const path = [own]
-  for (let last = own; !last.x509.checkIssued(last.x509); ) {
+  for (let last = own; !last.x509.checkIssued(last.x509);) {
     const { x509 } = last
     const issuerIn = (candidates: readonly Certificate[]): Certificate | undefined =>
       candidates

@@ -90,13 +90,7 @@ export interface ConnectionHandlers {
 
 /** The reason why a connection was rejected or closed. */
 export type TcpRefusal =
-  | 'unauthenticated'
-  | 'bad-hello'
-  | 'wrong-version'
-  | 'bad-length'
-  | 'bad-frame'
-  | 'timeout'
-  | 'over-limit'
+  'unauthenticated' | 'bad-hello' | 'wrong-version' | 'bad-length' | 'bad-frame' | 'timeout' | 'over-limit'
 
 export interface Rejection {
   readonly kind: 'over-limit' | 'unauthenticated'

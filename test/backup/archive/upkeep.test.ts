@@ -328,7 +328,7 @@ describe('NewestRecords', () => {
     const random = new SeededRandom(2)
     const records = new NewestRecords(30_000)
     const model = new Map<string, number[]>()
-    for (let version = 1; version <= 3000; ) {
+    for (let version = 1; version <= 3000;) {
       const page = new Writer()
       for (let left = 10; left > 0; left--, version++) {
         const [key, revision] = [`key ${random.integer(0, 1000)}`, random.integer(1, 4)]
@@ -341,7 +341,7 @@ describe('NewestRecords', () => {
     }
     const found: string[] = []
     for await (const page of records.pages())
-      for (const reader = new Reader(page); reader.remaining > 0; ) {
+      for (const reader = new Reader(page); reader.remaining > 0;) {
         const [revision, { key, version }] = [reader.varint(), readChange(reader)]
         found.push([key, revision, version].join())
       }

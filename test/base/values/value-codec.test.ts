@@ -65,11 +65,11 @@ describe('the value codec', () => {
     })
   }
 
-  it('round-trips any MessagePack value (random)', () => {
+  it('round-trips any MessagePack value (random)', async () => {
     const value = fc
       .jsonValue({ maxDepth: 4 })
       .filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
-    fc.assert(
+    await fc.assert(
       fc.property(value, (original) => {
         expect(bytesToValue(written(original))).to.deep.equal(original)
         expect(bytesToValue(valueToBytes(original))).to.deep.equal(original)
@@ -103,7 +103,7 @@ describe('the value codec', () => {
     ).to.deep.equal({ a: 1 })
   })
 
-  it('writes the same bytes as the library, which earlier releases used (random)', () => {
+  it('writes the same bytes as the library, which earlier releases used (random)', async () => {
     const sized = [15, 16, 127, 128, 255, 256, 65_535, 65_536].flatMap((length) => [
       'é'.repeat(length),
       'x'.repeat(length),
@@ -116,7 +116,7 @@ describe('the value codec', () => {
     for (const value of [...sized, ...limits, ...limits.map((limit) => -limit), ...dates])
       expect(written(value).equals(encode(value))).to.equal(true)
     const value = fc.oneof(fc.jsonValue(), fc.maxSafeInteger(), fc.string({ unit: 'binary' }))
-    fc.assert(
+    await fc.assert(
       fc.property(value, (original) => {
         const withoutNegativeZero = JSON.parse(JSON.stringify(original))
         expect(written(withoutNegativeZero)).to.deep.equal(Buffer.from(encode(withoutNegativeZero)))

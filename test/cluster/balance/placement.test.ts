@@ -67,7 +67,7 @@ describe('placement', () => {
     expect(next('a', 'b#1+', 'b', 'b#1')).to.equal('b#1 /')
   })
 
-  it('always keeps a live majority, adds voters only from learners, and reaches the desired members', () => {
+  it('always keeps a live majority, adds voters only from learners, and reaches the desired members', async () => {
     const nodes = ['a', 'b', 'c', 'd', 'e', 'f']
     const arbitrary = fc.record({
       voters: fc.subarray(nodes, { minLength: 1 }),
@@ -75,7 +75,7 @@ describe('placement', () => {
       dead: fc.subarray(nodes),
       wiped: fc.subarray(nodes),
     })
-    fc.assert(
+    await fc.assert(
       fc.property(arbitrary, ({ voters, wanted, dead, wiped }) => {
         const isDead = (member: string) =>
           dead.includes(nodeOf(member)) || (wiped.includes(member) && !member.includes('#'))

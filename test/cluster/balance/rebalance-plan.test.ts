@@ -106,9 +106,9 @@ describe('the plan for scaling out', () => {
     expect(grown(old)).to.deep.equal(grown(map))
   })
 
-  it('S8: keeps shard counts within one of each other with minimal moves as groups are added and removed', () => {
+  it('S8: keeps shard counts within one of each other with minimal moves as groups are added and removed', async () => {
     const change = fc.constantFrom('add', 'add', 'remove', 'node', 'drain')
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 6 }),
         fc.integer({ min: 1, max: 5 }),
@@ -356,8 +356,8 @@ describe('the plan for balancing load', () => {
     expect(beside.length).to.be.below(map.shards / 2)
   })
 
-  it('terminates for any load, and never increases the highest load of a node', () => {
-    fc.assert(
+  it('terminates for any load, and never increases the highest load of a node', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.nat({ max: 5000 }), { minLength: 64, maxLength: 64 }), (paces) => {
         const loads = loadsOf(six, (shard) => ({ operationsPerSecond: paces[shard]! }))
         const { map } = relieve(six, loads)

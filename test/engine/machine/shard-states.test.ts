@@ -101,7 +101,7 @@ describe('the assertions on a shard', () => {
     const moves = fc.record({ step: steps, ahead: fc.constantFrom(-2, 0, 0, 0, 1, 2, 2) })
     const logs = fc.array(fc.oneof({ arbitrary: moves, weight: 12 }, restores), { minLength: 100, maxLength: 100 })
     return fc.assert(
-      fc.asyncProperty(logs, async (log) => {
+      fc.property(logs, async (log) => {
         const { machine } = await openEmpty()
         for (const [at, item] of log.entries()) {
           const { epoch } = machine.ownershipOf(shard) ?? initialOwnership

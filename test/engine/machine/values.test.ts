@@ -98,7 +98,7 @@ describe('the values of a group', () => {
     await receiver.machine.pages.read(allShards, machineShards, everything)
     const capture = captureState(database, 1)
     await receiver.store.beginStaging()
-    for (let after: Uint8Array | null = null, isLast = false; !isLast; ) {
+    for (let after: Uint8Array | null = null, isLast = false; !isLast;) {
       const page = await capture.read(after, 1000)
       await receiver.store.stage(page.records)
       after = page.records.at(-1)?.[0] ?? null

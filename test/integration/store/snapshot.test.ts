@@ -38,7 +38,7 @@ describe('a follower behind the compacted log', () => {
         for (let round = 0; round < 40; round++) await Promise.all(Array.from({ length: 25 }, put))
         let isBack = false
         const writes = (async () => {
-          for (; !isBack; ) await put()
+          for (; !isBack;) await put()
         })()
         const node = await cluster.start(away, { tuning })
         await untilCaughtUp(node, await lastIndexIn(cluster))

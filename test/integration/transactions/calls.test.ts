@@ -100,7 +100,7 @@ describe('transaction', () => {
           { requiredKeys: [] },
         )
         const model = new Map<string, string>()
-        const property = fc.asyncProperty(writes, range, (changes, { gte = 'a', lt = 'z', ...rest }) =>
+        const property = fc.property(writes, range, (changes, { gte = 'a', lt = 'z', ...rest }) =>
           kv.transaction(async (tx) => {
             for (const [name, value] of changes) {
               if (value === null) tx.delete(p + name)

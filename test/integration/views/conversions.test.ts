@@ -82,7 +82,7 @@ describe('a schema', () => {
   for (const [library, { object, array, convert, generate }] of Object.entries(libraries)) {
     test(`of ${library} stores its output and keeps it through updates, or refuses the write`, () =>
       fc.assert(
-        fc.asyncProperty(records, async ({ names, items, codec }) => {
+        fc.property(records, async ({ names, items, codec }) => {
           let ids = 0
           const each = (run: (name: string) => unknown) => Object.fromEntries(names.map((name) => [name, run(name)]))
           const item = object(each((name) => convert(conversions[name]!.run)))

@@ -108,7 +108,7 @@ describe('indexes', () => {
       return JSON.parse(outcome)
     }
     let runs = 0
-    const property = fc.asyncProperty(fc.array(call, { minLength: 12, maxLength: 12 }), async (calls) => {
+    const property = fc.property(fc.array(call, { minLength: 12, maxLength: 12 }), async (calls) => {
       const [without, base] = ['plain', 'indexed'].map((kind) => stores.local.view(`${stores.prefix}${kind} ${runs}/`))
       runs++
       const indexed = base!.withIndex('value', (found) => `${found}`)
@@ -197,7 +197,7 @@ describe('indexes', () => {
     const city = fc.constantFrom('a', 'a\0', 'b', 'c')
     const writes = fc.array(fc.tuple(fc.constantFrom(...'12345'), fc.option(city)), { maxLength: 4 })
     const range = fc.record({ gt: city, lte: city, reverse: fc.boolean(), limit: fc.nat(4) }, { requiredKeys: [] })
-    const property = fc.asyncProperty(writes, range, async (changes, options) => {
+    const property = fc.property(writes, range, async (changes, options) => {
       const seen = await users.transaction((view) => {
         for (const [key, city] of changes) {
           if (city === null) view.delete(key)

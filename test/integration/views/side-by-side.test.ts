@@ -417,7 +417,9 @@ describe('releases of an application beside 0.4.0', () => {
   it('agree with a model through random steps', async function () {
     this.timeout(600_000)
     const steps = fc.array(step, { minLength: 24, maxLength: 24 })
-    const property = fc.asyncProperty(fc.nat(), fc.boolean(), steps, (...all) => run(old, ...all))
+    const property = fc.property(fc.nat(), fc.boolean(), steps, (seed, isUpgraded, taken) =>
+      run(old, seed, isUpgraded, taken),
+    )
     await fc.assert(property, { numRuns: sized(8, 60), endOnFailure: true })
   })
 })

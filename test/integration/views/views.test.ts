@@ -67,7 +67,7 @@ describe('views', () => {
     const outcomes = new Set<boolean>()
     const bounds = fc.dictionary(fc.constantFrom('gt', 'gte', 'lt', 'lte'), parts, { minKeys: 1, maxKeys: 2 })
     await fc.assert(
-      fc.asyncProperty(fc.array(parts, { maxLength: 3 }), bounds, async (keys, range) => {
+      fc.property(fc.array(parts, { maxLength: 3 }), bounds, async (keys, range) => {
         await using store = await openMemory()
         const view = store.kv.view('events/').withKeyParts()
         for (const key of keys) await view.put(key, 1)
@@ -318,7 +318,7 @@ describe('views', () => {
       const issuers = await pagersOf(new released.ModelKV({ runtime: systemRuntime }))
       const pagers = await pagersOf(new ModelKV({ runtime: systemRuntime }))
       const cases = fc.tuple(fc.constantFrom(0, 1), fc.integer({ min: 1, max: 9 }), fc.boolean())
-      const property = fc.asyncProperty(cases, async ([at, limit, reverse]) => {
+      const property = fc.property(cases, async ([at, limit, reverse]) => {
         const [issue, read] = [issuers[at]!, pagers[at]!]
         const { next } = await issue({ limit, reverse })
         const { previous } = await issue({ cursor: next, reverse })

@@ -32,7 +32,9 @@ describe('concurrent writes of one key through an indexed view', () => {
             return [results, (await collect(viewOf().scan())).map(withoutRevision)]
           }
           const name = fc.constantFrom('put', 'put', 'delete', ...Object.keys(calls))
-          for (const names of fc.sample(fc.array(name, { minLength: 2, maxLength: 12 }), sized(12, 40)))
+          for (const names of await fc.sample(fc.array(name, { minLength: 2, maxLength: 12 }), {
+            numRuns: sized(12, 40),
+          }))
             expect(await outcomeIn(() => indexed(kv.view('indexed/')), names), `${names}`).to.deep.equal(
               await outcomeIn(() => kv.view('plain/'), names),
             )

@@ -13,7 +13,7 @@ const blocks = (one: Access, other: Access) =>
   )
 
 describe('Reservations', () => {
-  it('grants exactly the reservations that no earlier one conflicts with, in any order of arrivals and releases', () => {
+  it('grants exactly the reservations that no earlier one conflicts with, in any order of arrivals and releases', async () => {
     const key = fc.constantFrom(...'abcde')
     const keys = fc.array(key, { maxLength: 2 })
     const range = fc.record({ gte: key, lt: fc.option(key) })
@@ -51,7 +51,7 @@ describe('Reservations', () => {
       }
       expect(reservations.findEarlier(accessOf([], [...'abcde']), null)).to.equal(undefined)
     })
-    fc.assert(property, { numRuns: 500 })
+    await fc.assert(property, { numRuns: 500 })
   })
 
   it('releases a reservation when its latest expiry has passed', async () => {

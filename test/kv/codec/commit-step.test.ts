@@ -74,11 +74,11 @@ function describeFormat<Value>(
   decode: (bytes: Uint8Array) => Value,
 ) {
   describe(title, () => {
-    it('round-trips through its encoding', () => {
-      fc.assert(fc.property(values, (value) => void expect(decode(encode(value))).to.deep.equal(value)))
+    it('round-trips through its encoding', async () => {
+      await fc.assert(fc.property(values, (value) => void expect(decode(encode(value))).to.deep.equal(value)))
     })
 
-    it('is refused if it is truncated, and refused or decoded if a byte is changed', () => {
+    it('is refused if it is truncated, and refused or decoded if a byte is changed', async () => {
       const property = fc.property(values, fc.nat(), fc.nat(255), (value, position, byte) => {
         const encoded = Buffer.from(encode(value))
         expect(() => decode(encoded.subarray(0, position % encoded.length))).to.throw(CorruptionError)
@@ -89,7 +89,7 @@ function describeFormat<Value>(
           expect(error).to.be.instanceOf(CorruptionError)
         }
       })
-      fc.assert(property, { numRuns: 400 })
+      await fc.assert(property, { numRuns: 400 })
     })
   })
 }

@@ -134,8 +134,8 @@ const anyTransaction: fc.Arbitrary<Transaction> = fc.record({
   branches: fc.tuple(steps, steps),
 })
 
-function check(property: fc.IRawProperty<unknown> | fc.IAsyncProperty<unknown>, numRuns: number): Promise<void> {
-  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { numRuns }))
+function check<T>(property: fc.Property<T>, numRuns: number): Promise<void> {
+  return fc.assert(property, { numRuns })
 }
 
 /** What a transaction's answer says, in a form that compares. */

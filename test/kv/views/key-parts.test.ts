@@ -34,17 +34,17 @@ function compare(one: readonly KeyPart[], other: readonly KeyPart[]): number {
 }
 
 describe('composite keys', () => {
-  it('sort by their parts, are read back unchanged, and never contain a tag', () => {
+  it('sort by their parts, are read back unchanged, and never contain a tag', async () => {
     const property = fc.property(similarKeys(2), ([one, other]) => {
       const [left, right] = [encodeParts(one), encodeParts(other)]
       expect(+(left > right) - +(left < right)).to.equal(compare(one!, other!))
       expect(decodeParts(left)).to.deep.equal(one)
       expect(left).to.not.include('{')
     })
-    fc.assert(property, { numRuns: 2000 })
+    await fc.assert(property, { numRuns: 2000 })
   })
 
-  it('are compared with a bound by as many parts as the bound has', () => {
+  it('are compared with a bound by as many parts as the bound has', async () => {
     const property = fc.property(similarKeys(2), ([key, bound]) => {
       const order = compare(key!.slice(0, bound!.length), bound!)
       const expected = { prefix: order === 0, gt: order > 0, gte: order >= 0, lt: order < 0, lte: order <= 0 }
@@ -53,7 +53,7 @@ describe('composite keys', () => {
         expect(encodeParts(key) >= gte && encodeParts(key) < lt, name).to.equal(isIncluded)
       }
     })
-    fc.assert(property, { numRuns: 2000 })
+    await fc.assert(property, { numRuns: 2000 })
   })
 
   it('keep their stored form', () => {

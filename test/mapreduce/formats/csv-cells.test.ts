@@ -22,7 +22,7 @@ function compare(text: string, rules: CsvRules, width: number): number {
 }
 
 describe('CellMatcher', () => {
-  it('agrees with RowReader on every row that it matches (random)', () => {
+  it('agrees with RowReader on every row that it matches (random)', async () => {
     const pieces = [...'a-,,,;"\'#\n\n\n\r \t\0\\é¬¢\u00a0', '""', '" b,"', '"é "', "'c;'", '\r\n']
     const text = fc.array(fc.constantFrom(...pieces), { maxLength: 60, size: 'max' })
     const dialect = fc.record({
@@ -31,7 +31,7 @@ describe('CellMatcher', () => {
       comment: fc.constantFrom(undefined, '', '-'),
     })
     let matches = 0
-    fc.assert(
+    await fc.assert(
       fc.property(text, dialect, fc.integer({ min: 1, max: 3 }), (text, dialect, width) => {
         matches += compare(text.join(''), { ...standard, ...dialect }, width)
       }),

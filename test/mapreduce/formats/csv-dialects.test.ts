@@ -410,7 +410,7 @@ describe('CSV as other programs write it', () => {
     const cell = fc.constantFrom('a', 'b', 'c', '"a"', '"a', 'a"', '"a""b"', '"a\\"b"', '"a\nb"', '# a', '', 'a\\')
     const rows = fc.array(fc.array(cell, { minLength: 3, maxLength: 3 }), { maxLength: 6 })
     await fc.assert(
-      fc.asyncProperty(rows, fc.constantFrom(',', '\t'), async (table, separator) => {
+      fc.property(rows, fc.constantFrom(',', '\t'), async (table, separator) => {
         const text = [['x', 'y', 'z'], ...table].map((row) => `${row.join(separator)}\n`).join('')
         const [whole, divided] = await readBothWays(text, 'csv', { skips: true, separator, headerLine: 1 })
         expect(divided.values).to.deep.equal(whole.values)

@@ -32,7 +32,7 @@ describe('the CSV parser', () => {
       expect([row.fault, row.cells()]).to.deep.equal([fault, cells])
     })
 
-  it('reads valid CSV as csv-parse does (random)', () => {
+  it('reads valid CSV as csv-parse does (random)', async () => {
     const pieces = [
       'a',
       'bc',
@@ -55,7 +55,7 @@ describe('the CSV parser', () => {
     ]
     const hasContent = (row: string[]) => row.some((cell) => cell !== '')
     let compared = 0
-    fc.assert(
+    await fc.assert(
       fc.property(textOf(pieces, 16), fc.constantFrom(',', '\t', ' '), (text, separator) => {
         const rows = rowsOf(text, { separator, quote: '"', escape: '"' })
         if (rows === undefined) return
@@ -94,8 +94,8 @@ describe('the CSV parser', () => {
     ],
   ]
   for (const [name, dialect, write] of writers) {
-    it(`reads back what a writer of ${name} wrote (random)`, () => {
-      fc.assert(
+    it(`reads back what a writer of ${name} wrote (random)`, async () => {
+      await fc.assert(
         fc.property(table, (rows) => {
           const text = rows.map((row) => row.map(write).join(dialect.separator)).join('\n')
           expect(rowsOf(text, dialect)).to.deep.equal(rows)

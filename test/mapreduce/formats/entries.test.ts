@@ -96,7 +96,7 @@ describe('the record reader of a split', () => {
       .array(fc.constantFrom('\n', '\r\n', 'a', 'bc', 'é', '😀', ' ', '\u2028'), { maxLength: 60 })
       .map((parts) => parts.join(''))
     await fc.assert(
-      fc.asyncProperty(text, async (content) => {
+      fc.property(text, async (content) => {
         const split = makeSplit([{ key: 'k', offset: 0, content: Buffer.from(content) }])
         expect((await read(split, 'lines')).map(plain)).to.deep.equal(
           toRecords([{ key: 'k', text: content }], 'lines').map(plain),

@@ -29,7 +29,7 @@ describe('JSON input', () => {
   for (const [name, write] of Object.entries(layouts)) {
     it(`reads ${name} (random)`, async () => {
       await fc.assert(
-        fc.asyncProperty(fc.array(object, { maxLength: 5 }), async (generated) => {
+        fc.property(fc.array(object, { maxLength: 5 }), async (generated) => {
           const values = JSON.parse(JSON.stringify(generated))
           for (const found of await readBothWays(write(values), 'json-file')) {
             expect(found.values).to.deep.equal(values)

@@ -32,7 +32,7 @@ describe('the scans of map tasks', () => {
     async function* scan({ gt, limit = 9, consistency = 'linearizable', onPosition }: ScanOptions) {
       requested.push(consistency)
       let last = gt === undefined ? '' : Buffer.from(gt as Uint8Array).toString()
-      for (let left = limit; left > 0; ) {
+      for (let left = limit; left > 0;) {
         const { applied, group = 1, error } = (consistency === 'stale' && localPages.shift()) || { applied: 9 }
         if (error !== undefined) throw error
         onPosition?.({ group, index: applied })

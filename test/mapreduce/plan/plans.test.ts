@@ -68,7 +68,7 @@ function slowItems<Item>(make: (item: number) => Item): { items: Item[]; ticksBe
     *[Symbol.iterator]() {
       for (let item = 0; item < 5; item++) {
         ticksBefore.add(ticks)
-        for (const untilMs = performance.now() + 10; performance.now() < untilMs; );
+        for (const untilMs = performance.now() + 10; performance.now() < untilMs;);
         yield make(item)
       }
     },

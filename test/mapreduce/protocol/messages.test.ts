@@ -177,8 +177,8 @@ describe('the job protocol', () => {
     })
   }
 
-  it('hazard E1.8: throws only CorruptionError when it decodes random bytes (random)', () => {
-    fc.assert(
+  it('hazard E1.8: throws only CorruptionError when it decodes random bytes (random)', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), fc.constantFrom(...examples), (bytes, [, message]) => {
         try {
           message.decode(bytes)
@@ -190,8 +190,8 @@ describe('the job protocol', () => {
     )
   })
 
-  it('survives a change to any single byte (random)', () => {
-    fc.assert(
+  it('survives a change to any single byte (random)', async () => {
+    await fc.assert(
       fc.property(
         fc.constantFrom(...examples),
         fc.nat(),
@@ -288,8 +288,8 @@ describe('the scan before decoding', () => {
     expect(() => scanMessagePack(encode({ a: 1 }), { ...limits, allowMaps: false })).to.throw(CorruptionError, /map/)
   })
 
-  it('agrees with the encoder on every value (random)', () => {
-    fc.assert(
+  it('agrees with the encoder on every value (random)', async () => {
+    await fc.assert(
       fc.property(fc.jsonValue({ maxDepth: 6 }), (value) => {
         scanMessagePack(encode(value), { maxDepth: 16, maxElements: 100_000, allowMaps: true })
       }),

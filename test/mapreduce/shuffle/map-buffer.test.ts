@@ -42,10 +42,10 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('sorts and groups many keys with common prefixes, zeros and every length (random)', () => {
+  it('sorts and groups many keys with common prefixes, zeros and every length (random)', async () => {
     const tail = fc.string({ unit: fc.constantFrom('\0', 'a', '\x7f', 'é'), maxLength: 5 })
     const key = fc.tuple(fc.constantFrom('', '\0\0\0', 'prefix', 'prefix 9 ', 'b'.repeat(250)), tail)
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(key, { minLength: 1000, maxLength: 1500 }), fc.boolean(), (parts, hasCombine) => {
         const pairs = parts.map((each, at): [string, number[]] => [each.join(''), [at]])
         const job = makeJob(hasCombine ? { combine: (left, right) => [left, right].flat() } : {})
@@ -169,14 +169,14 @@ describe('MapBuffer', () => {
     for (const { bytes, checksum } of runsOf([segment], 0)) expect(checksum).to.equal(crc32(bytes as Uint8Array))
   })
 
-  it('groups any emits as a Map would (random)', () => {
+  it('groups any emits as a Map would (random)', async () => {
     const key = fc.oneof(
       fc.string({ maxLength: 5 }),
       fc.string({ unit: 'grapheme', maxLength: 3 }),
       fc.constantFrom('a', 'b', 'ab', '\u0000', 'a\u0000'),
     )
     const pair = fc.tuple(key, fc.integer({ min: -5, max: 300 }))
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(pair, { maxLength: 200 }),
         fc.integer({ min: 1, max: 5 }),
@@ -205,8 +205,8 @@ describe('MapBuffer', () => {
     )
   })
 
-  it('groups byte keys by their bytes, in their order (random)', () => {
-    fc.assert(
+  it('groups byte keys by their bytes, in their order (random)', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.uint8Array({ maxLength: 4 }), { maxLength: 100 }), (keys) => {
         const job = makeJob({ keys: 'bytes' as never, combine: (left, right) => (left as number) + (right as number) })
         const groups = groupsOf(

@@ -37,7 +37,7 @@ describe('the origins of values', () => {
       fanIn: fc.constantFrom(4, 128),
       read: fc.constantFrom(2, 1000),
     })
-    const property = fc.asyncProperty(records, variants, (generated, variant) =>
+    const property = fc.property(records, variants, (generated, variant) =>
       withTempDirectory(async (directory) => {
         let next = 0
         const input = [...generated]

@@ -82,12 +82,12 @@ describe('sortValues', () => {
     expect([...keys]).to.deep.equal(['a\0'])
   })
 
-  it('groups any pairs, with keys in byte order and values in numeric order (random)', () => {
+  it('groups any pairs, with keys in byte order and values in numeric order (random)', async () => {
     const key = fc.string({ unit: fc.constantFrom('\0', '\u0001', 'a', 'ÿ'), maxLength: 4 })
     // -0 is excluded because MessagePack encodes it as the integer 0.
     const double = fc.double({ noNaN: true }).map((value) => value + 0)
     const number = fc.oneof(double, fc.integer({ min: -3, max: 3 }))
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(fc.tuple(key, number), { maxLength: 60 }), (pairs) => {
         const expected = new Map<string, number[]>()
         for (const [name, value] of pairs) expected.set(name, [...(expected.get(name) ?? []), value])

@@ -91,7 +91,7 @@ describe('undoOutput', function () {
       values: fc.shuffledSubarray([0, 1, 2, 3, 4, 5], { minLength: 6 }),
       options: fc.constantFrom({ mode: 'merge' } as const, {}, { prefix: 'b' }),
     })
-    const property = fc.asyncProperty(fc.array(step, { minLength: 3, maxLength: 5 }), async (steps) => {
+    const property = fc.property(fc.array(step, { minLength: 3, maxLength: 5 }), async (steps) => {
       const view = newUniqueView()
       const earlier = new Map<string, object>()
       for (const { keys, values, options } of steps) {

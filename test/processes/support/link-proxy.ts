@@ -98,8 +98,7 @@ function tryDecode(bytes: Buffer): ReturnType<typeof decodeHello> {
 }
 
 type Chunk =
-  | { readonly bytes: Buffer; readonly dueMs: number }
-  | { readonly end: 'fin' | 'rst'; readonly dueMs: number }
+  { readonly bytes: Buffer; readonly dueMs: number } | { readonly end: 'fin' | 'rst'; readonly dueMs: number }
 
 /** One direction of one connection. */
 class Flow {

@@ -42,8 +42,8 @@ function isIn(found: Buffer, options: ScanOptions): boolean {
 
 const hex = (keys: readonly Uint8Array[]) => keys.map((each) => Buffer.from(each).toString('hex'))
 
-function check(property: fc.IRawProperty<unknown> | fc.IAsyncProperty<unknown>, numRuns: number): Promise<void> {
-  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { numRuns }))
+function check<T>(property: fc.Property<T>, numRuns: number): Promise<void> {
+  return fc.assert(property, { numRuns })
 }
 
 describe('rangeOf', () => {
@@ -89,7 +89,7 @@ const sourceOf = (groups: readonly number[], fetch: ScanSource['fetch']): ScanSo
 describe('scanGroups', () => {
   it('returns every key in the range once and in order, for any groups and page sizes', () =>
     check(
-      fc.asyncProperty(
+      fc.property(
         range,
         fc.uniqueArray(storedKey, { maxLength: 40, selector: (each) => each.toString('hex') }),
         fc.integer({ min: 1, max: 4 }),

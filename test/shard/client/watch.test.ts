@@ -400,12 +400,12 @@ describe('WatchStream', () => {
 })
 
 describe('watch cursors', () => {
-  it('round-trip, and malformed ones are rejected', () => {
+  it('round-trip, and malformed ones are rejected', async () => {
     const positions = fc.uniqueArray(fc.tuple(fc.nat(4000), fc.maxSafeNat()), {
       selector: ([shard]) => shard,
       maxLength: 50,
     })
-    fc.assert(
+    await fc.assert(
       fc.property(positions, fc.nat(), (entries, at) => {
         const cursor = cursorOf(4001, new Map(entries))
         expect([...decodeCursor(cursor).positions]).to.deep.equal(entries.sort(([left], [right]) => left - right))
@@ -437,9 +437,9 @@ describe('watch cursors', () => {
     }
   })
 
-  it('keep the bounds of their range', () => {
+  it('keep the bounds of their range', async () => {
     const bound = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', '\xff'), maxLength: 5 })
-    fc.assert(
+    await fc.assert(
       fc.property(bound, fc.option(bound), (gte, lt) => {
         expect(decodeCursor(cursorOf(shards, new Map(), { gte, lt })).range).to.deep.equal({ gte, lt })
       }),

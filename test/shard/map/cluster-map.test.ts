@@ -40,8 +40,8 @@ const options: fc.Arbitrary<ListedBootstrapOptions> = fc
   .map(({ count, groups, more, replicas }) => ({ nodes: nodesOf(count), groups, shards: groups + more, replicas }))
 
 describe('ClusterMap', () => {
-  it('S1: gives each shard one owner and each group enough distinct members, and round-trips through its encoding', () => {
-    fc.assert(
+  it('S1: gives each shard one owner and each group enough distinct members, and round-trips through its encoding', async () => {
+    await fc.assert(
       fc.property(options, (each) => {
         const map = makeClusterMap(each)
         expect(decodeClusterMap(encodeClusterMap(map))).to.deep.equal(map)
@@ -100,7 +100,7 @@ describe('ClusterMap', () => {
       expect(() => checkNodeId(id), String(id)).to.throw(InvalidArgumentError)
   })
 
-  it('hazard E1.10: rejects malformed encodings and inconsistent maps', () => {
+  it('hazard E1.10: rejects malformed encodings and inconsistent maps', async () => {
     const id = '0123456789abcdef'
     const nodes = [
       ['a', 'address of a', 0],
@@ -151,7 +151,7 @@ describe('ClusterMap', () => {
     const bytes = encode(good)
     for (let length = 0; length < bytes.length; length++)
       expect(() => decodeClusterMap(bytes.subarray(0, length)), `${length} bytes`).to.throw(CorruptionError)
-    fc.assert(
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 100 }), (random) => {
         expect(() => decodeClusterMap(random)).to.throw(CorruptionError)
       }),
@@ -159,13 +159,13 @@ describe('ClusterMap', () => {
     )
   })
 
-  it('keeps the replica count of each group if enough nodes remain, and raises the epoch, when nodes change', () => {
+  it('keeps the replica count of each group if enough nodes remain, and raises the epoch, when nodes change', async () => {
     const step = fc.record({
       node: fc.nat({ max: 9 }),
       kind: fc.constantFrom('add', 'remove', 'replace', 'move', 'wipe'),
       other: fc.nat({ max: 9 }),
     })
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 5 }),
         fc.integer({ min: 1, max: 4 }),

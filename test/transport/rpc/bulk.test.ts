@@ -361,10 +361,10 @@ describe('Messenger: bulk lane', () => {
     await x.open(() => {})
     let stream = 0
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.integer({ min: 1, max: 12 }),
         fc.integer({ min: 1, max: 50 }),
-        fc.infiniteStream(fc.nat()),
+        fc.iterator(fc.nat(), { minLength: Infinity }),
         async (count, size, happens) => {
           stream++
           const message = pattern(count * size, stream)

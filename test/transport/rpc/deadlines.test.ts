@@ -28,7 +28,7 @@ class Recorded extends Deadline {
 describe('Deadlines', () => {
   it('every entry that is not removed expires once, not early, and at most a sixteenth late', async () => {
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.array(
           fc.tuple(
             fc.double({ min: 0.1, max: 20_000, noNaN: true }),

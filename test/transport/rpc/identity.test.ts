@@ -326,7 +326,7 @@ describe('Messenger: bad frames', () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
     let round = 0
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.uint8Array({ maxLength: 300 }),
         fc.boolean(),
         fc.integer({ min: 0, max: 8 }),
@@ -378,8 +378,8 @@ describe('Messenger: bad frames', () => {
     }
   })
 
-  it('FrameReader reads back what FrameBuilder wrote, at every size of frame and section', () => {
-    fc.assert(
+  it('FrameReader reads back what FrameBuilder wrote, at every size of frame and section', async () => {
+    await fc.assert(
       fc.property(
         fc.integer({ min: 200, max: 5000 }),
         fc.array(fc.tuple(fc.integer({ min: 1, max: 255 }), fc.uint8Array({ maxLength: 400 })), { maxLength: 60 }),

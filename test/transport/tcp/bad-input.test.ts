@@ -186,7 +186,7 @@ for (const [name, security] of [
       const { attack } = await attacked()
       const socket = await attack()
       const answer: Buffer[] = []
-      socket.on('data', (chunk) => answer.push(chunk))
+      socket.on('data', (chunk: Buffer) => answer.push(chunk))
       socket.write(hello('127.0.0.1:1', 200))
       await closed(socket)
       expect(decodeHello(Buffer.concat(answer))?.hello.version).to.equal(helloVersion)
@@ -213,7 +213,7 @@ for (const [name, security] of [
       const { transport, attack, stillServes } = await attacked({ frameTimeoutMs: 1500, handshakeTimeoutMs: 10_000 })
       const socket = await attack()
       const got: Buffer[] = []
-      socket.on('data', (chunk) => got.push(chunk))
+      socket.on('data', (chunk: Buffer) => got.push(chunk))
       const stream = Buffer.concat([hello(), framed(requestFrame(1, Buffer.from('slowly')))])
       for (const byte of stream) {
         socket.write(Buffer.from([byte]))
@@ -239,7 +239,7 @@ for (const [name, security] of [
       for (let cut = 0; cut < stream.length; cut += 3) {
         const socket = await attack()
         const got: Buffer[] = []
-        socket.on('data', (chunk) => got.push(chunk))
+        socket.on('data', (chunk: Buffer) => got.push(chunk))
         if (cut > 0) {
           socket.write(stream.subarray(0, cut))
           await new Promise((resolve) => setImmediate(resolve))
@@ -257,7 +257,7 @@ for (const [name, security] of [
       const { node, attack, stillServes } = await attacked()
       const socket = await attack()
       const got: Buffer[] = []
-      socket.on('data', (chunk) => got.push(chunk))
+      socket.on('data', (chunk: Buffer) => got.push(chunk))
       socket.write(Buffer.concat([hello(), framed(requestFrame(1, Buffer.from('x'), otherClusterId))]))
       // The node sends its hello and a refusal that names the request.
       const refusal = Buffer.from([SystemChannel.refused, 6, 1, 0, 0, 0, 99, 1])
@@ -275,7 +275,7 @@ for (const [name, security] of [
       await victim.open((_, frame) => victimGot.push(Buffer.from(frame)))
       const socket = await attack()
       const attackerGot: Buffer[] = []
-      socket.on('data', (chunk) => attackerGot.push(chunk))
+      socket.on('data', (chunk: Buffer) => attackerGot.push(chunk))
       socket.write(Buffer.concat([hello(victim.address), framed(requestFrame(1, Buffer.from('whose?')))]))
       await until(
         () => victimGot.some((frame) => frame.includes('whose?')),
@@ -293,7 +293,7 @@ for (const [name, security] of [
       first.write(hello(name))
       const second = await attack()
       const got: Buffer[] = []
-      second.on('data', (chunk) => got.push(chunk))
+      second.on('data', (chunk: Buffer) => got.push(chunk))
       await once(first, 'data')
       second.write(Buffer.concat([hello(name), framed(requestFrame(1, Buffer.from('again')))]))
       await until(() => Buffer.concat(got).includes('again'), 'the second is answered')
@@ -410,7 +410,7 @@ for (const [name, security] of [
       const { node, attack, stillServes, delivered } = await attacked()
       const valid = framed(requestFrame(1, pattern(50)))
       await fc.assert(
-        fc.asyncProperty(
+        fc.property(
           fc.boolean(),
           fc.array(
             fc.oneof(

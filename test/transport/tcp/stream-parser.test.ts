@@ -30,7 +30,7 @@ function word(value: number): Buffer {
 
 /** Pushes a stream in chunks, each in its own buffer, as a socket would. */
 function pushIn(parser: StreamParser, stream: Buffer, sizes: Iterator<number>): void {
-  for (let at = 0; at < stream.length; ) {
+  for (let at = 0; at < stream.length;) {
     const size = Math.max(1, sizes.next().value as number)
     parser.push(Buffer.from(stream.subarray(at, at + size)))
     at += size
@@ -49,12 +49,13 @@ describe('StreamParser', () => {
     expect(frames).to.deep.equal(sent)
   })
 
-  it('hazard E1.6: emits the same frames however the stream is split', () => {
-    fc.assert(
+  it('hazard E1.6: emits the same frames however the stream is split', async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.oneof(fc.integer({ min: 1, max: maxFrameBytes }), fc.constant('ping' as const)), { maxLength: 30 }),
-        fc.infiniteStream(
+        fc.iterator(
           fc.oneof(fc.integer({ min: 1, max: 3 }), fc.integer({ min: 1, max: 50 }), fc.integer({ min: 1, max: 5000 })),
+          { minLength: Infinity },
         ),
         (items, sizes) => {
           const { parser, frames, words } = collect()

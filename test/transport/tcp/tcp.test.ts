@@ -375,7 +375,7 @@ describe('tcp', () => {
       sockets.push(socket)
       let greeted = false
       socket.on('error', () => {})
-      socket.on('data', (chunk) => {
+      socket.on('data', (chunk: Buffer) => {
         if (!greeted) {
           greeted = true
           socket.write(

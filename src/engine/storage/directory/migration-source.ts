@@ -72,10 +72,10 @@ export class MigrationSource {
       const start = new Uint8Array(0)
       const totalBytes = await this.#level.approximateSize(start, afterAllKeys)
       onProgress(0, totalBytes)
-      for (let isDone = false; !isDone; ) {
+      for (let isDone = false; !isDone;) {
         const batch = target.batch()
         let last: Uint8Array | undefined
-        for (let bytes = 0; bytes < batchBytes && !isDone; ) {
+        for (let bytes = 0; bytes < batchBytes && !isDone;) {
           const page = this.#nextPage ?? (await this.#read())
           this.#nextPage = null
           for (const [key, value] of page) {

@@ -186,7 +186,7 @@ async function copyLog(
 }
 
 async function deleteLegacyRecords(database: Database): Promise<void> {
-  for (let gte: Uint8Array = legacyRange.gte; ; ) {
+  for (let gte: Uint8Array = legacyRange.gte; ;) {
     const page = await readPage(database, { ...legacyRange, gte, keysOnly: true }, 10_000)
     if (page.length === 0) break
     gte = keyAfter(page.at(-1)![0])

@@ -209,7 +209,7 @@ export class Level {
 function toEntries(page: Entry[] | Buffer): Entry[] {
   if (Array.isArray(page)) return page
   const entries: Entry[] = []
-  for (let at = 0; at < page.length; ) {
+  for (let at = 0; at < page.length;) {
     const keyEnd = at + 8 + page.readUInt32LE(at)
     const end = keyEnd + page.readUInt32LE(at + 4)
     entries.push([page.subarray(at + 8, keyEnd), page.subarray(keyEnd, end)])

@@ -72,7 +72,7 @@ export class Manifest implements ManifestContent {
 
   /** Consumes the complete records that have been added to the file since the last call. */
   async readFrom(file: FileHandle): Promise<void> {
-    for (let before = -1; this.position > before; ) {
+    for (let before = -1; this.position > before;) {
       before = this.position
       this.read(await readChunk(file, before, chunkBytes))
     }

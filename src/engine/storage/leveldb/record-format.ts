@@ -107,7 +107,7 @@ export function* salvageRecords(bytes: Buffer): Generator<Uint8Array | { readonl
   /** The end of the last intact record, including the padding that follows it. */
   let intactEnd = 0
   let recordStart = 0
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const end = intactFragmentEnd(bytes, at)
     if (end === undefined) {
       fragments = []

@@ -91,7 +91,7 @@ export class TableFile {
     return fractions.map((fraction) => {
       const offset = fraction * endOf(blockAt(count - 1))
       let low = 0
-      for (let high = count - 1; low < high; ) {
+      for (let high = count - 1; low < high;) {
         const middle = (low + high) >> 1
         if (endOf(blockAt(middle)) > offset) high = middle
         else low = middle + 1

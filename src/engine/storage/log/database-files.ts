@@ -25,7 +25,7 @@ export function databaseFiles(database: Database): LogFiles {
   return {
     list: async () => {
       const files = []
-      for (let gte = sizeKey(0); ; ) {
+      for (let gte = sizeKey(0); ;) {
         const page = await readPage(database, { gte, lt: Buffer.from([KeyType.block]) }, 1000)
         if (page.length === 0) return files
         for (const [key, value] of page) files.push({ id: new Reader(key, 1).u32(), bytes: new Reader(value).u32() })

@@ -72,7 +72,7 @@ async function openFile(calls: FileCalls, path: string): Promise<LogFile> {
 
 async function readAll(descriptor: number, position: number, length: number): Promise<Uint8Array> {
   const bytes = Buffer.allocUnsafe(length)
-  for (let done = 0; done < length; ) {
+  for (let done = 0; done < length;) {
     const bytesRead = await new Promise<number>((resolve, reject) =>
       read(descriptor, bytes, done, length - done, position + done, (error, count) =>
         error === null ? resolve(count) : reject(error),

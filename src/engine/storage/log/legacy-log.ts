@@ -88,7 +88,7 @@ async function* readRecords(
     throw corrupt(group, `its first record, at index ${firstRecord}, is missing`)
   let lastIndex = baseIndex
   let checksum = firstChecksum
-  for (const range = recordsFrom(group, firstRecord); ; ) {
+  for (const range = recordsFrom(group, firstRecord); ;) {
     const page = await readPage(database, range, 512)
     if (page.length === 0) return
     range.gte = keyAfter(page.at(-1)![0])

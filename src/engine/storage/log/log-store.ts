@@ -329,7 +329,7 @@ const verifiedReadBytes = 128 * 1024
  */
 async function isSegmentIntact(segment: Segment, end: number, salt: Uint8Array, pace: Pace): Promise<boolean> {
   let ordinal = 0
-  for (let offset = 0, length = verifiedReadBytes; offset < end; ) {
+  for (let offset = 0, length = verifiedReadBytes; offset < end;) {
     const read = await segment.file.read(offset, length)
     if (read.length < blockBytes) return false
     const firstBytes = frameBytes(read)

@@ -8,7 +8,7 @@ const { state, numbers, data } = viewsOf(workerData)
 const zeros = new Uint8Array(blockBytes)
 
 function writeAll(descriptor: number, bytes: Uint8Array, length: number, position: number): void {
-  for (let done = 0; done < length; ) done += writeSync(descriptor, bytes, done, length - done, position + done)
+  for (let done = 0; done < length;) done += writeSync(descriptor, bytes, done, length - done, position + done)
 }
 
 function syncDirectory(path: string): void {

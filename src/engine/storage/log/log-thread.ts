@@ -39,7 +39,7 @@ export class LogThread implements FileCalls {
       workerData: memory,
       resourceLimits: { maxYoungGenerationSizeMb: 1 },
     })
-    this.#worker.on('error', (error) => this.#fail(error))
+    this.#worker.on('error', (error: Error) => this.#fail(error))
     this.#worker.on('exit', () => this.#fail(new ClosedError('The thread that writes the log has ended')))
   }
 

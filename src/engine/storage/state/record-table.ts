@@ -277,7 +277,7 @@ export class RecordTable {
     const entries: PendingEntry[] = []
     let olderIndex = 0
     let newerIndex = 0
-    for (let remaining = limit; remaining > 0 && (olderIndex < older.length || newerIndex < newer.length); ) {
+    for (let remaining = limit; remaining > 0 && (olderIndex < older.length || newerIndex < newer.length);) {
       const old = older[olderIndex]
       const slot = newer[newerIndex]
       const isOld = slot === undefined || (old !== undefined && old.key !== slot.key && old.key < slot.key !== reverse)

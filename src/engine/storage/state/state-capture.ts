@@ -48,7 +48,7 @@ export function captureState(database: DatabaseReader, group: number): StateCapt
       })
       const records: StatePage['records'] = []
       try {
-        for (let bytes = 0; bytes < maxBytes || records.length === 0; ) {
+        for (let bytes = 0; bytes < maxBytes || records.length === 0;) {
           const page = await iterator.nextv(256)
           if (page.length === 0) return { records, isLast: true }
           for (const [key, stored] of page) {

@@ -82,7 +82,7 @@ export class StateMigration {
   async #oldGroups(): Promise<OldGroup[]> {
     const { database } = this.#options
     const groups: OldGroup[] = []
-    for (let from = 0; from <= 0xffff; ) {
+    for (let from = 0; from <= 0xffff;) {
       const range = { gte: fromLatin1(groupPrefix(from)), lt: afterAllGroups, keysOnly: true }
       const [first] = await readPage(database, range, 1)
       if (first === undefined) break
@@ -124,7 +124,7 @@ export class StateMigration {
     const end = fromLatin1(areaPrefix(group, area + 1))
     const writer = new AreaWriter(database, areaPrefix(group, 1 - area))
     const bytesBefore = this.#doneBytes
-    for (let from = fromLatin1(prefix); ; ) {
+    for (let from = fromLatin1(prefix); ;) {
       const page = await readPage(database, { gte: from, lt: end }, pageRecords)
       if (page.length === 0) return writer.finish()
       await writer.add(page.map(([key, value]) => [key.subarray(prefix.length), value]))
@@ -150,7 +150,7 @@ export class StateMigration {
 /** Returns the uncompressed size of the records in a range, with `overheadBytes` added to each. */
 export async function sumRecords(database: Database, range: DatabaseRange, overheadBytes: number): Promise<number> {
   let bytes = 0
-  for (let { gte } = range; ; ) {
+  for (let { gte } = range; ;) {
     const page = await readPage(database, { ...range, gte }, pageRecords)
     if (page.length === 0) return bytes
     for (const [key, value] of page) bytes += key.length + (range.keysOnly ? 0 : value.length) + overheadBytes

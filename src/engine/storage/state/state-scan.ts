@@ -63,7 +63,7 @@ export async function visitRange(
   if (limit <= maxSmallPageEntries && database.readSmallPage !== undefined) {
     const { bytes, isLast } = database.readSmallPage(prefix + gte, prefix + lt, reverse, limit + changes.length)
     let key: string | undefined
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const start = at + 8
       const keyEnd = start + bytes.readUInt32LE(at)
       at = keyEnd + bytes.readUInt32LE(at + 4)

@@ -96,7 +96,7 @@ export class TwoPhaseCommit {
   ): Promise<Conflict | Committed> {
     const { runtime, requests } = this.#options
     const home = requests.shardOf((footprint.writes[0] ?? footprint.reads[0]!).name)
-    for (let run: Run = { footprint, ticket, remaining, home, recoveryDelayMs, isHomeAlone: false }; ; ) {
+    for (let run: Run = { footprint, ticket, remaining, home, recoveryDelayMs, isHomeAlone: false }; ;) {
       const startMs = runtime.nowMs()
       const plan = this.#plan(run)
       if (plan.toPrepare.length > 0 && hasPredictions(footprint)) return { name: undefined, mustRunAlone: true }

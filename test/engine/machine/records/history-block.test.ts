@@ -58,8 +58,8 @@ function restored(block: HistoryBlock): HistoryBlock {
 }
 
 describe('HistoryBlock', () => {
-  it('returns the events after any revision, including after a merge and after encoding', () => {
-    fc.assert(
+  it('returns the events after any revision, including after a merge and after encoding', async () => {
+    await fc.assert(
       fc.property(history(7), fc.integer({ min: 1, max: 79 }), fc.nat(90), (events, cut, offset) => {
         const after = 6 + offset
         const expected = events.filter(({ revision }) => revision > after)

@@ -91,7 +91,7 @@ describe('the migration of the Raft log', () => {
     it(`hazard D8: survives a ${fault} at every step`, async () => {
       const seed = newSeed()
       let step = 0
-      for (let operationsLeft = 0; operationsLeft <= 0; ) {
+      for (let operationsLeft = 0; operationsLeft <= 0;) {
         const world = new World(seed * 1000 + ++step)
         let process = new SimulatedProcess(world, 'node', 1, 1)
         const crash = () => {

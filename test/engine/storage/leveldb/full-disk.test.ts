@@ -135,7 +135,7 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
     try {
       for (let round = 1; round <= 30; round++) {
         await disk.fill(below(1 << 20))
-        for (let puts = 0; puts < 200 && !(await put()); ) puts++
+        for (let puts = 0; puts < 200 && !(await put());) puts++
         await disk.free()
         if (round % 3 === 0) await database.compact!(allKeys)
         if (round % 7 !== 0) continue

@@ -60,7 +60,7 @@ describe('the LevelDB MANIFEST parser', () => {
       const bytes = bytesOf(content)
       const manifest = new Manifest()
       // The file grows a little between reads.
-      for (let size = 0; size < bytes.length; ) {
+      for (let size = 0; size < bytes.length;) {
         size = Math.min(bytes.length, size + random.integer(1, 50_000))
         manifest.read(bytes.subarray(manifest.position, size))
       }

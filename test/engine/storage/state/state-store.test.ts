@@ -299,7 +299,7 @@ describe('StateStore', () => {
       let asked = 0
       const pace = () => {
         asked++
-        return new Promise<void>(setImmediate)
+        return new Promise<void>((resolve) => setImmediate(resolve))
       }
       const store = makeStore(database, 1_000_000, undefined, undefined, undefined, pace)
       await store.open()
@@ -508,7 +508,7 @@ function expectedKeys(first: number, last: number): [string, string][] {
 
 async function readAll(capture: StateCapture, maxBytes: number): Promise<[string, string][]> {
   const found: [string, string][] = []
-  for (let after: Uint8Array | null = null; ; ) {
+  for (let after: Uint8Array | null = null; ;) {
     const { records, isLast }: StatePage = await capture.read(after, maxBytes)
     for (const [key, value] of records) found.push([Buffer.from(key).toString('latin1'), Buffer.from(value).toString()])
     if (isLast) return found
@@ -519,7 +519,7 @@ async function readAll(capture: StateCapture, maxBytes: number): Promise<[string
 /** Stages a captured state in a store. */
 async function stageCopy(store: StateStore, capture: StateCapture): Promise<void> {
   await store.beginStaging()
-  for (let after: Uint8Array | null = null; ; ) {
+  for (let after: Uint8Array | null = null; ;) {
     const { records, isLast }: StatePage = await capture.read(after, 200)
     await store.stage(records)
     if (isLast) break

@@ -97,7 +97,7 @@ function repairFragments(bytes: Buffer, name: string, context: SalvageContext): 
   /** The start of the current record, or -1 after a corrupt fragment. */
   let record = 0
   const skipPadding = (at: number) => (blockBytes - (at % blockBytes) < headerBytes ? blockEndOf(at) : at)
-  for (let at = 0; at + headerBytes <= bytes.length; ) {
+  for (let at = 0; at + headerBytes <= bytes.length;) {
     const checksum = bytes.readUInt32LE(at)
     const endOf = () => at + headerBytes + bytes.readUInt16LE(at + 4)
     const fits = () => endOf() <= Math.min(bytes.length, blockEndOf(at))
@@ -135,7 +135,7 @@ function decodeBatch(record: Uint8Array): { readonly sequence: number; readonly 
   const sequence = Number(head.readBigUInt64LE(0))
   const versions: Version[] = []
   const isParsed = succeeds(() => {
-    for (const reader = new Reader(record, 12); reader.remaining > 0; ) {
+    for (const reader = new Reader(record, 12); reader.remaining > 0;) {
       const isPut = reader.u8() === 1
       const key = toLatin1(reader.bytes())
       const value = isPut ? reader.bytes() : null

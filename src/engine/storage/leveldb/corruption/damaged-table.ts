@@ -191,7 +191,7 @@ const pageBytes = 4096
 /** Reads a range of a file. Bytes beyond its end, and pages that the disk cannot read, are returned as zeros. */
 export function readTolerantly(descriptor: number, offset: number, length: number): Buffer {
   const bytes = Buffer.alloc(length)
-  for (let done = 0, step = length; done < length; ) {
+  for (let done = 0, step = length; done < length;) {
     try {
       const read = readSync(descriptor, bytes, done, Math.min(step, length - done), offset + done)
       if (read === 0) break

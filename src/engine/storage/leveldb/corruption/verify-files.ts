@@ -49,7 +49,7 @@ export async function verifyFiles(location: string, pace?: Pace, range?: Range):
  * takes a MANIFEST record with a corrupt length for the end of the file. Either would silently lose writes.
  */
 export async function checkFirstLog(location: string, read: () => Promise<Manifest>): Promise<Manifest> {
-  for (let missingLog = 0; ; ) {
+  for (let missingLog = 0; ;) {
     const manifest = await read()
     const { firstLog } = manifest
     // A database has no log file until its first opening has completed.

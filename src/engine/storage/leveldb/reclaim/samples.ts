@@ -130,7 +130,7 @@ export class WriteSamples {
     const bytes = key.length + (value?.length ?? 0) + entryOverheadBytes
     this.writtenBytes += bytes
     if (value !== null) this.putBytes += bytes
-    for (let sample: Sample | undefined; this.#nextBytes < this.writtenBytes; ) {
+    for (let sample: Sample | undefined; this.#nextBytes < this.writtenBytes;) {
       sample ??= new Sample(key, value)
       chosen.push(sample)
       this.#count++
