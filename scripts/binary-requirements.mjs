@@ -1,4 +1,4 @@
-/** Finds what a Linux binary requires beyond what Node.js 20 does, from the names in its table of strings. */
+/** Finds what a Linux binary requires beyond what Node.js does, from the names in its table of strings. */
 
 const oldestGlibc = 28
 const systemLibrary = /^lib(?:c|m|dl|pthread)\.so/

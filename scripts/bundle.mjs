@@ -142,7 +142,6 @@ function writeCommonJsEntry(/** @type {string} */ module) {
   if (error.name !== 'SyntaxError' && error.code !== 'ERR_REQUIRE_ESM') throw error
   // Jest replaces \`require\`, \`process\` and \`node:module\` with versions that cannot load an ES module.
   const realProcess = require('node:vm').runInThisContext('process')
-  if (!realProcess.features.require_module) throw error
   module.exports = realProcess.getBuiltinModule('node:module').createRequire(__filename)(${specifier})
 }
 `

@@ -15,20 +15,11 @@ const cwd = fileURLToPath(new URL('..', import.meta.url))
 const testCommand = ['scripts/test.mjs', '--skip-build', '--require-all']
 
 /**
- * The parts that run on a version of Node.js between the two of CI.
- * @type {Record<string, string>}
- */
-const otherVersions = { 'node-22': '22.24.0', 'node-24': '24.24.0' }
-
-/**
  * The Node.js arguments of each part.
  * @type {Record<string, string[]>}
  */
 const parts = {
   ...Object.fromEntries(testParts.map((name) => [name, [...testCommand, `--part=${name}`]])),
-  ...Object.fromEntries(
-    Object.keys(otherVersions).map((name) => [name, [...testCommand, '--skip-quick', '--runtime']]),
-  ),
   level: ['dist/scripts/test-level.js'],
   binaries: ['scripts/check-binaries.mjs', 'linux-x64', 'linux-x64-musl', 'sanitizer'],
   arm64: ['scripts/check-binaries.mjs', 'linux-arm64'],
@@ -44,12 +35,7 @@ function describeCommit() {
 /** @param {string} name */
 async function runPart(name) {
   const startMs = performance.now()
-  const version = otherVersions[name]
-  const [program = '', ...launch] =
-    version === undefined
-      ? [process.execPath]
-      : ['npx', '--yes', `--package=node-${process.platform}-${process.arch}@${version}`, '--', 'node']
-  const child = spawn(program, [...launch, ...(parts[name] ?? [])], { cwd, stdio: ['ignore', 'pipe', 'inherit'] })
+  const child = spawn(process.execPath, parts[name] ?? [], { cwd, stdio: ['ignore', 'pipe', 'inherit'] })
   let output = ''
   child.stdout.setEncoding('utf8').on('data', (text) => {
     output += text

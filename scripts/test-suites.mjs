@@ -65,10 +65,7 @@ const simulated = [
   'node/silence/waiters',
 ]
 
-/**
- * Files that use threads, sockets, native addons or processes. They belong to the quick suite whatever they cost, and
- * are repeated on other versions of Node.js.
- */
+/** Files that use threads, sockets, native addons or processes. They belong to the quick suite whatever they cost. */
 const runtime = [
   'base/options/realms',
   'base/signals',
@@ -93,9 +90,6 @@ const runtime = [
   'transport/tcp/security',
   'transport/tcp/tcp.test',
 ]
-
-/** The installation with npm and the ways to start Node.js, which are repeated on other versions too. */
-const packageRuntime = ['package/pack', 'package/node-options']
 
 /** The files of `npm run check`. They fail when a change is incomplete, and each also belongs to a suite. */
 const checks = [
@@ -151,17 +145,6 @@ export const isSimulated = (file) => isListed(simulated, file)
  * @param {string[]} files
  * @returns {Selection[]}
  */
-export function selectRuntime(files) {
-  return files.flatMap((file) => {
-    if (isListed(packageRuntime, file)) return [{ file, grep: 'with npm|^an application' }]
-    return isListed(runtime, file) ? [{ file }] : []
-  })
-}
-
-/**
- * @param {string[]} files
- * @returns {Selection[]}
- */
 export function selectChecks(files) {
   return files.flatMap((file) => {
     if (isListed(partialChecks, file)) return [{ file, grep: '\\[check\\]' }]
@@ -184,7 +167,7 @@ export function longestFirst(selections) {
  * @param {string[]} files
  */
 export function unusedEntries(files) {
-  return [...thorough, ...needsTools, ...simulated, ...runtime, ...packageRuntime, ...checks, ...partialChecks].filter(
+  return [...thorough, ...needsTools, ...simulated, ...runtime, ...checks, ...partialChecks].filter(
     (start) => !files.some((file) => file.startsWith(`test/${start}`)),
   )
 }

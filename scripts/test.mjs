@@ -8,7 +8,6 @@
  *     npm test -- --full                        the quick and the slow suite
  *     npm test -- --full --skip-quick           the slow suite alone
  *     npm test -- --full --thorough             everything, with larger campaigns
- *     npm test -- --runtime                     also the tests that depend most on the version of Node.js
  *     npm test -- --part=NAME                   one part of the release check
  *     npm test -- --skip-build                  the quick suite on the existing build
  *     npm test -- --require-all                 a test that this machine cannot run counts as failed
@@ -34,15 +33,7 @@ import { fileURLToPath } from 'node:url'
 import { changedPaths, selectByChanges } from './test-changes.mjs'
 import { runInLanes } from './test-lanes.mjs'
 import { selectPart } from './test-parts.mjs'
-import {
-  isSimulated,
-  longestFirst,
-  recordCosts,
-  selectChecks,
-  selectRuntime,
-  suiteOf,
-  unusedEntries,
-} from './test-suites.mjs'
+import { isSimulated, longestFirst, recordCosts, selectChecks, suiteOf, unusedEntries } from './test-suites.mjs'
 import { printSummary, sumOf } from './test-summary.mjs'
 
 /** @typedef {import('./test-suites.mjs').Selection} Selection */
@@ -108,9 +99,7 @@ function parseArguments(args, all) {
       continue
     }
     if (
-      /^--(?:check|full|skip-quick|skip-build|require-all|record|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(
-        argument,
-      )
+      /^--(?:check|full|skip-quick|skip-build|require-all|record|thorough|(?:changed|part)(?:=.*)?)$/.test(argument)
     ) {
       flags.set(name, value)
       continue
@@ -151,8 +140,6 @@ function select({ flags, named }, all) {
   if (flags.has('--full') && process.env.THOROUGH === '1') selected.push(...whole(suite('thorough')))
   if (flags.has('--changed'))
     selected.push(...selectByChanges(suite('slow'), changedPaths(flags.get('--changed') ?? 'main', root)))
-  if (flags.has('--runtime'))
-    selected.push(...selectRuntime(all).filter(({ file }) => selected.every((other) => other.file !== file)))
   return selected
 }
 

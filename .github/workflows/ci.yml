@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 75
     # .ci/run installs Debian's packages as root, and some tests mount a file system.
     container:
-      image: node:20-bookworm
+      image: node:26-trixie
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
@@ -54,7 +54,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
       - name: Replace the system's bash 3.2 and LibreSSL, which the tests were not written for
         if: runner.os == 'macOS'
         run: |

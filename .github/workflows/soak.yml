@@ -23,7 +23,7 @@ jobs:
     # Four parts of the release check may take 20 minutes each, after the installation.
     timeout-minutes: 120
     container:
-      image: node:20-bookworm
+      image: node:26-trixie
       options: --init --privileged
     env:
       SPARK_HOME: /opt/spark/pyspark

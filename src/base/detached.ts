@@ -7,7 +7,7 @@
  */
 import { AsyncResource } from 'node:async_hooks'
 
-/** Where a resource keeps its contexts: one property for each storage before Node.js 24, and one for all since. */
+/** Where a resource keeps its contexts. With `--no-async-context-frame`, it has one property for each storage. */
 const contextProperties: readonly unknown[] = ['kResourceStore', 'context_frame']
 
 const createResource = () => new AsyncResource('quorate', { requireManualDestroy: true })

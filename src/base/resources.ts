@@ -1,6 +1,6 @@
 /**
  * Finds how many processors and how much memory this process may use. It reads the control groups of Linux itself,
- * because Node.js 20 ignores a CPU quota, and a limit may be set on an enclosing group, such as a slice of systemd.
+ * because a limit may be set on an enclosing group, such as a slice of systemd.
  */
 import { readFileSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'
@@ -15,7 +15,7 @@ export function availableResources(): Resources {
   const { processors, memoryBytes } = controlGroupLimits()
   return {
     processors: Math.max(1, Math.floor(lowest([processors, availableParallelism()]))),
-    memoryBytes: lowest([memoryBytes, machineMemoryBytes(), process.constrainedMemory?.()]),
+    memoryBytes: lowest([memoryBytes, machineMemoryBytes(), process.constrainedMemory()]),
   }
 }
 

@@ -47,8 +47,7 @@ export const indexes: Command = {
 async function* matchingIndexes(kv: Store, pattern: string, wait: WaitOptions): AsyncGenerator<IndexSummary> {
   const { listIndexes } = await import('../kv/views/stored-indexes.js')
   const literals = pattern.split('*')
-  const escaped = literals.map((text) => text.replace(/\W/g, '\\$&'))
-  const matcher = new RegExp(`^${escaped.join('.*')}$`, 's')
+  const matcher = new RegExp(`^${literals.map(RegExp.escape).join('.*')}$`, 's')
   for await (const index of listIndexes(kv, literals[0]!, wait)) if (matcher.test(index.view)) yield index
 }
 

@@ -83,16 +83,8 @@ function loadSdk(): Promise<typeof Sdk> {
 }
 
 function createClient(sdk: typeof Sdk, config: Sdk.S3ClientConfig): Sdk.S3Client {
-  // The SDK announces the end of its support for Node.js 20 in every process, and has only this switch.
-  const name = 'AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED'
-  const isUnset = process.env[name] === undefined
-  if (isUnset) process.env[name] = 'true'
-  try {
-    // The mode `auto`, which a profile may set, would contact the metadata service.
-    return new sdk.S3Client({ defaultsMode: 'standard', ...config })
-  } finally {
-    if (isUnset) delete process.env[name]
-  }
+  // The mode `auto`, which a profile may set, would contact the metadata service.
+  return new sdk.S3Client({ defaultsMode: 'standard', ...config })
 }
 
 /** Lets the SDK complete the settings from a profile or a role. */

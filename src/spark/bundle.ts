@@ -29,7 +29,7 @@ export async function bundleJob(job: URL, path: string): Promise<void> {
       logLevel: 'silent',
       platform: 'node',
       format: 'esm',
-      target: 'node20.19',
+      target: 'node26',
       keepNames: true,
       // By default, esbuild may choose the `module` build of a package, which Node.js never loads.
       conditions: [],

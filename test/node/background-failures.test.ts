@@ -121,7 +121,7 @@ describe('a callback of the application that fails', () => {
     withWarnings(backgroundWarningCode, async (warnings) => {
       notify(() => {
         const fail = () => Object.create(null).toString()
-        // The `inspect` of Node.js 26 tolerates a message that throws, so it needs another reason to fail.
+        // `inspect` tolerates a message that throws, so it needs another reason to fail.
         throw Object.defineProperties(new Error(), { message: { get: fail }, [inspect.custom]: { value: fail } })
       })
       await until(() => warnings.length === 1)

@@ -92,11 +92,7 @@ describe('an application', function () {
 
   it('can be a client or a local store under --permission, but not a member', async () => {
     const known = (await run(['--help'])).stdout.split(/[\s,]+/)
-    const flags = [
-      known.includes('--permission') ? '--permission' : '--experimental-permission',
-      ...['--allow-net'].filter((flag) => known.includes(flag)),
-      '--allow-fs-read=*',
-    ]
+    const flags = ['--permission', ...['--allow-net'].filter((flag) => known.includes(flag)), '--allow-fs-read=*']
     const transport = tcp({ listen: '127.0.0.1:0' })
     const member = await openNode({ location: join(cwd, 'member'), transport, bootstrap: true, thread: false })
     const runProgram = async (text: string, ...more: string[]) => {

@@ -247,7 +247,7 @@ const impureNames = new Set([
  */
 export function purityViolations(file: SourceFile): string[] {
   const violations: string[] = []
-  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
+  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ESNext, true)
   const visit = (node: ts.Node): void => {
     const parent = node.parent
     if (ts.isIdentifier(node) && impureNames.has(node.text)) {
@@ -291,7 +291,7 @@ const timeNames = new Set([
 export function clockViolations(file: SourceFile): string[] {
   // Most files need not be parsed.
   if (![...timeNames].some((name) => file.text.includes(name))) return []
-  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
+  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ESNext, true)
   const imported = new Set<string>()
   const violations: string[] = []
   const visit = (node: ts.Node): void => {
@@ -345,7 +345,7 @@ export function snapshotNameViolations({ path, text }: SourceFile): string[] {
 
 /** Reports statements of an entry point that are not re-exports. */
 export function entryPointViolations(file: SourceFile): string[] {
-  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
+  const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ESNext, true)
   return tree.statements
     .filter((statement) => !(ts.isExportDeclaration(statement) && statement.moduleSpecifier !== undefined))
     .map((statement) => `${file.path} does more than re-export: ${statement.getText().split('\n', 1)[0]}`)

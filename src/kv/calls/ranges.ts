@@ -42,7 +42,7 @@ export function keyRange(key: Uint8Array): KeyRange {
  * options or reused their buffers.
  */
 export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnly): ScanOptions {
-  // A spread that adds properties creates a new hidden class on each call in Node.js 20, which slows every reader.
+  // A spread that adds properties creates a new hidden class on each call, which slows every reader.
   const { consistency, onPosition, signal, timeoutMs, reverse, limit, pageEntries } = options
   const { prefix, gt, gte, lt, lte } = options
   return {

@@ -13,14 +13,6 @@ import { isZstd, ZstdFrames } from './zstd-frames.js'
 
 export type Compression = 'gzip' | 'zstd'
 
-/** These functions were added in Node.js 22.15 and 23.8. */
-const { createZstdDecompress, zstdDecompressSync } = zlib as Partial<{
-  createZstdDecompress: typeof zlib.createGunzip
-  zstdDecompressSync: typeof zlib.gunzipSync
-}>
-
-export const hasZstd = zstdDecompressSync !== undefined
-
 export function compressionOf(head: Uint8Array): Compression | undefined {
   if (head[0] === 0x1f && head[1] === 0x8b && head[2] === 8) return 'gzip'
   return isZstd(head) ? 'zstd' : undefined
@@ -47,13 +39,13 @@ function gunzip(file: Buffer): Buffer {
 }
 
 /** Decompresses the frames of a zstd file one by one. */
-export function unzstd(file: Uint8Array, decompressFrame = zstdDecompressSync ?? noZstd): Buffer {
+export function unzstd(file: Uint8Array): Buffer {
   const frames = new ZstdFrames()
   const parts: Buffer[] = []
   let remaining = limits.maxSplitBytes
   for (const { bytes, isLast } of frames.push(file)) {
     if (!isLast) continue
-    const part = decompressFrame(bytes, { maxOutputLength: Math.max(remaining, 1) })
+    const part = zlib.zstdDecompressSync(bytes, { maxOutputLength: Math.max(remaining, 1) })
     remaining -= part.length
     // A short result is a view of a much larger buffer, and a log may have a frame for every line.
     parts.push(part.length < zlib.constants.Z_DEFAULT_CHUNK ? Buffer.from(part) : part)
@@ -80,7 +72,7 @@ async function* unzstdChunks(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<
     }
   }
   for (let first = await parts.next(); !first.done; first = await parts.next())
-    yield* through((createZstdDecompress ?? noZstd)(), frame(first))
+    yield* through(zlib.createZstdDecompress(), frame(first))
 }
 
 /** Passes chunks through a decompressor. Unlike `pipeline`, it checks the input that the decompressor leaves unread. */
@@ -110,8 +102,4 @@ async function* through(decompressor: zlib.Gunzip, chunks: AsyncIterable<Uint8Ar
 /** Tape drives and some archivers pad a file with zeros, which gzip ignores too. */
 function requirePadding(rest: Uint8Array): void {
   if (rest.some((byte) => byte !== 0)) throw new Error('other data follows the end of the compressed data')
-}
-
-function noZstd(): never {
-  throw new InvalidArgumentError('it is compressed with zstd, which needs Node.js 22.15 or later', 'INPUT_UNREADABLE')
 }

@@ -15,7 +15,7 @@ import { decompressPage, readDataPage, readDataPageV2 } from 'hyparquet/src/data
 import { readPlain } from 'hyparquet/src/plain.js'
 import { compressors as portable } from 'hyparquet-compressors'
 import { messageOf } from '../../base/errors.js'
-import { hasZstd, unzstd } from './compression.js'
+import { unzstd } from './compression.js'
 import { invalidRecord } from './entry.js'
 import type { Convert } from './parquet-values.js'
 import { heapExcess } from './record-size.js'
@@ -25,7 +25,7 @@ const compressors: Compressors = {
   ...portable,
   GZIP: (page, length) => zlib.gunzipSync(page, { maxOutputLength: Math.max(length, 1) }),
   BROTLI: (page, length) => zlib.brotliDecompressSync(page, { maxOutputLength: Math.max(length, 1) }),
-  ...(hasZstd ? { ZSTD: (page) => unzstd(page) } : {}),
+  ZSTD: (page) => unzstd(page),
 }
 
 type Levels = Uint8Array | Uint32Array

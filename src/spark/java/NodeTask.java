@@ -130,7 +130,7 @@ public class NodeTask implements PairFlatMapFunction {
     private String describeExit() {
       if (hasStarted) return "The task on " + host + " has lost its Node.js process or its input";
       return "The executor on " + host + " cannot run " + node
-          + ": install Node.js 20.19 or later on its PATH, or name the program with --conf spark.quorate.node=PATH";
+          + ": install Node.js 26 or later on its PATH, or name the program with --conf spark.quorate.node=PATH";
     }
 
     public void onTaskCompletion(TaskContext completed) {

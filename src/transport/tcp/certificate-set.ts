@@ -105,7 +105,7 @@ const trustedForTls = Buffer.from('3016301406082b0601050507030106082b06010505070
 
 /**
  * OpenSSL accepts a chain only if it ends at a self-signed authority or at one with trust settings. The option
- * `allowPartialTrustChain` would do the same, but Node.js 20 does not apply it to servers.
+ * `allowPartialTrustChain` would do the same, but Node.js does not apply it to servers.
  */
 function asTrustAnchor({ x509, pem }: Certificate): string {
   if (pem.startsWith('-----BEGIN TRUSTED')) return pem

@@ -9,9 +9,8 @@ import { createReaderProject } from './reader-project.js'
 
 /** The settings with which a reader compiles. */
 export const compilerOptions: ts.CompilerOptions = {
-  // This target translates `await using`, which Node.js 20 does not have.
-  target: ts.ScriptTarget.ES2022,
-  lib: ['lib.es2023.d.ts', 'lib.esnext.disposable.d.ts'],
+  target: ts.ScriptTarget.ESNext,
+  lib: ['lib.esnext.d.ts'],
   module: ts.ModuleKind.NodeNext,
   moduleResolution: ts.ModuleResolutionKind.NodeNext,
   types: ['node', 'mocha'],

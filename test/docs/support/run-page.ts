@@ -26,10 +26,10 @@ export const setupFileOf = (page: string): string => `test/docs/setups/${basenam
 export const setupOf = (page: string): string =>
   existsSync(join(root, setupFileOf(page))) ? read(setupFileOf(page)) : ''
 
-/** Removes the types of a TypeScript block, and translates `await using`, which Node.js 20 does not have. */
+/** Removes the types of a TypeScript block. */
 function toJavaScript({ language, code }: CodeBlock): string {
   if (language === 'js') return code
-  const compilerOptions = { target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.ES2022 }
+  const compilerOptions = { target: ts.ScriptTarget.ESNext, module: ts.ModuleKind.ESNext }
   return ts.transpileModule(code, { compilerOptions }).outputText
 }
 

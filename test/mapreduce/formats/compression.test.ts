@@ -2,10 +2,9 @@
 import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
-import { gzipSync } from 'node:zlib'
+import { gzipSync, zstdDecompressSync } from 'node:zlib'
 import { expect } from 'chai'
-import { decompressZstd } from 'hyparquet-compressors'
-import { hasZstd, unzstd } from '../../../src/mapreduce/formats/compression.js'
+import { unzstd } from '../../../src/mapreduce/formats/compression.js'
 import { toUtf8, utf8Chunks } from '../../../src/mapreduce/formats/text-files.js'
 import { ZstdFrames } from '../../../src/mapreduce/formats/zstd-frames.js'
 import { errorsOf, readFile } from '../support/read-file.js'
@@ -46,8 +45,6 @@ describe('gzip files', () => {
 describe('zstd files', () => {
   const file = readFileSync(new URL('../../../../test/fixtures/input/frames.zst', import.meta.url))
   const texts = ['first\n'.repeat(20), 'second\n', '', `${'x'.repeat(300_000)}\n`, 'third\n'.repeat(100)]
-  /** Node.js 20 has no zstd, so the frames are also decompressed by the decoder for Parquet pages. */
-  const portable = (frame: unknown) => Buffer.from(decompressZstd(frame as Uint8Array))
 
   function framesOf(chunks: readonly Buffer[]): Buffer[] {
     const parser = new ZstdFrames()
@@ -62,15 +59,15 @@ describe('zstd files', () => {
 
   it('are divided into their frames, wherever the chunks end', () => {
     const frames = framesOf([file])
-    expect(frames.map(portable).map(String)).to.deep.equal(texts)
+    expect(frames.map((frame) => String(zstdDecompressSync(frame)))).to.deep.equal(texts)
     for (let size = 1; size < file.length; size++) expect(framesOf(chunksOf(file, size))).to.deep.equal(frames)
-    expect(String(unzstd(file, portable))).to.equal(texts.join(''))
+    expect(String(unzstd(file))).to.equal(texts.join(''))
   })
 
   it('are rejected when they end inside a frame, or are followed by other data', () => {
     const accepted = [...file.keys()].filter((length) => {
       try {
-        return unzstd(file.subarray(0, length + 1), portable)
+        return unzstd(file.subarray(0, length + 1))
       } catch (error) {
         expect(String(error)).to.include('truncated')
         return false
@@ -78,14 +75,12 @@ describe('zstd files', () => {
     })
     // The file may end after each of its frames, and after the skippable frame.
     expect(accepted).to.have.length(texts.length + 1)
-    expect(() => unzstd(join(file, 'more text'), portable)).to.throw('other data follows')
+    expect(() => unzstd(join(file, 'more text'))).to.throw('other data follows')
   })
 
-  it('are read completely where Node.js has zstd, and rejected elsewhere', async () => {
-    for (const outcome of await outcomesOf(file))
-      expect(outcome).to.include(hasZstd ? texts.join('') : 'needs Node.js 22.15')
-    for (const outcome of await outcomesOf(file.subarray(0, -6)))
-      expect(outcome).to.include(hasZstd ? 'truncated' : 'needs Node.js 22.15')
+  it('are read completely or rejected, whole and as streams', async () => {
+    for (const outcome of await outcomesOf(file)) expect(outcome).to.include(texts.join(''))
+    for (const outcome of await outcomesOf(file.subarray(0, -6))) expect(outcome).to.include('truncated')
   })
 })
 
