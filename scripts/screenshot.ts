@@ -58,7 +58,7 @@ await Promise.all(Array.from({ length: 4000 }, (_, at) => b!.kv.get(`orders/${at
 const texts = Array.from({ length: 400_000 }, (_, at) => `to be or not to be ${at}`)
 const job = a!.mapReduce({ job: 'word-count', input: fromItems(texts), output: toArray(), splitBytes: 400_000 })
 for await (const event of job) if (event.type === 'progress' && event.done > 3) break
-const server = createServer(statusHandler(a!))
+const server = createServer(statusHandler(a!, { authorize: () => true }))
 await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
 const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
 await page.goto(url)

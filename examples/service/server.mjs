@@ -10,6 +10,7 @@ import { statusHandler } from 'quorate/status'
 
 const { PORT = '8080', DRAIN_MS = '5000' } = process.env
 const store = await open({ logger: console })
+// Without `authorize`, this public port has only the probes and the metrics. QUORATE_HTTP serves the page on loopback.
 const status = statusHandler(store, { path: '/quorate' })
 
 /** @type {import('node:http').RequestListener} */

@@ -28,8 +28,7 @@ export const storeOptions = {
   'timeout-ms': 'give up after this many milliseconds',
 }
 
-/** An empty variable counts as unset. */
-const defaultSeeds = () => process.env['QUORATE_SEEDS']?.trim() || undefined
+const defaultSeeds = () => process.env['QUORATE_SEEDS']
 
 /** Connects to a cluster as a client. `--seeds` and `--transport` default to their variables. */
 export async function openClient(

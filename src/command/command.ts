@@ -11,6 +11,7 @@ import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
 import { oneLine, printable } from '../base/printable.js'
 import { release } from '../base/protocol.js'
+import { checkVariables } from '../environment/variable-checks.js'
 import { withFlags } from './flag-names.js'
 import { Stopped } from './interruption.js'
 import { type CliOptions, valueSeparator } from './options.js'
@@ -69,6 +70,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
   }
   try {
     const { args, options } = parse(command, rest)
+    checkVariables(process.env)
     const result = await command.run(args, options, (line) => output.out(line))
     if (typeof result === 'number') return result
     await output.out(result)

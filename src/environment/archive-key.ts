@@ -1,20 +1,13 @@
 /** Reads the encryption keys of archives and backups from the environment. They are no flag, which other users could see. */
 import { readFileSync } from 'node:fs'
-import { keyVariableIn } from '../backup/archive/settings.js'
 import type { EncryptionOptions } from '../base/archive-types.js'
 import { InvalidArgumentError } from '../base/errors.js'
 
-/** An empty, undefined or misnamed variable is an error, because ignoring it would turn the encryption off. */
 export function archiveKeysOf(environment: NodeJS.ProcessEnv): string | undefined {
   const { QUORATE_ARCHIVE_KEY: keys, QUORATE_ARCHIVE_KEY_FILE: path } = environment
-  if (keys !== undefined && path)
+  if (keys !== undefined && path !== undefined)
     throw new InvalidArgumentError('Expected either QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE, but not both')
-  if (path) return readKeyFile(path)
-  const unused = keys === undefined ? keyVariableIn(environment) : undefined
-  if (unused === undefined) return keys
-  throw new InvalidArgumentError(
-    `${unused} is set, but gives no key: unset it, or set QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE`,
-  )
+  return path === undefined ? keys : readKeyFile(path)
 }
 
 /** The option for the calls of a command. */

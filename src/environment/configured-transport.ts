@@ -9,16 +9,15 @@ import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
-import { warnOnce } from '../base/warn-once.js'
 import type { Node } from '../node/node.js'
 import { openNode } from '../node/open-node.js'
 import type { ClientOptions, MemberOptions } from '../node/options.js'
 import { transportFromModule } from '../transport/module.js'
 import type { TcpOptions } from '../transport/tcp/options.js'
 import type { Transport } from '../transport/transport.js'
-import { credentialVariables } from './credential-files.js'
 import { CredentialReloader, type ReloaderOptions } from './credential-reloader.js'
 import type { SettingReader } from './setting-reader.js'
+import { credentialVariables } from './setting-table.js'
 import type { OpenOptions } from './types.js'
 
 type OwnTransport = NonNullable<OpenOptions['transport']>
@@ -39,9 +38,8 @@ export class ConfiguredTransport {
       return new ConfiguredTransport(await CredentialReloader.load({ ...options, environment }))
     const unused = credentialVariables.find((name) => environment[name])
     if (unused !== undefined)
-      warnOnce(
-        'QUORATE_OPTION',
-        `${unused} is not passed to your own transport, which must authenticate its peers itself`,
+      throw new InvalidArgumentError(
+        `${unused} does not protect your own transport: remove the variable, and give the transport its credentials under another name`,
       )
     return new ConfiguredTransport(transport)
   }

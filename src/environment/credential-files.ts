@@ -3,17 +3,16 @@
  * clients. They have no flags, because other users of the machine can see command lines.
  *
  * Invariants:
- * 1. The environment alone decides whether there are credentials. No content of a file stands for "none".
+ * 1. The environment alone decides whether there are credentials. No content of a file turns authentication off.
  * 2. An error quotes neither a file nor its path, because a secret may have been put in the place of either.
  */
 import { readFile, stat } from 'node:fs/promises'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import type { TcpClient, TcpSecurity } from '../transport/tcp/credentials.js'
+import { certificateFiles } from './setting-table.js'
 
 export const secretFile = 'QUORATE_SECRET_FILE'
 export const clientsFile = 'QUORATE_CLIENTS_FILE'
-export const certificateFiles = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
-export const credentialVariables = ['QUORATE_SECRET', secretFile, clientsFile, ...certificateFiles]
 const maxFileBytes = 16 * 1024 * 1024
 
 /** By variable: the content of its file, or the reason why it cannot be read. */
@@ -26,11 +25,11 @@ export class CredentialFiles {
   readonly #piped = new Map<string, Buffer>()
   #hasRead = false
 
-  /** An empty variable names no file. Only a node has clients, but commands may share its environment. */
+  /** Only a node has clients, but commands may share its environment. */
   constructor(environment: NodeJS.ProcessEnv, role: 'member' | 'client') {
     this.#secret = environment['QUORATE_SECRET']
     for (const name of [secretFile, ...certificateFiles, ...(role === 'member' ? [clientsFile] : [])])
-      if (environment[name]) this.#paths.set(name, environment[name])
+      if (environment[name] !== undefined) this.#paths.set(name, environment[name])
     if (this.#secret !== undefined && this.#paths.has(secretFile))
       throw new InvalidArgumentError(`Expected either QUORATE_SECRET or ${secretFile}, but not both: unset one of them`)
     const missing = certificateFiles.filter((name) => !this.#paths.has(name))
@@ -129,7 +128,7 @@ function parseClients(text: string, usesCertificates: boolean): TcpClient[] {
     if (name === 'readOnly') return typeof value === 'boolean'
     return (name === 'name' || name === 'prefix') && isString(value) && value !== ''
   }
-  const clients = parseList(text, clientsFile).map((entry, index): TcpClient => {
+  const clients = (text.trim() === '' ? [] : parseList(text, clientsFile)).map((entry, index): TcpClient => {
     if (typeof entry === 'object' && entry !== null && Object.entries(entry).every(isValidField)) return entry
     throw new InvalidArgumentError(
       `Expected entry ${index + 1} in ${clientsFile} to be an object with only these fields: ${usesCertificates ? '' : '"secret" (one or more strings), '}"name" and "prefix" (strings that are not empty), and "readOnly" (true or false)`,

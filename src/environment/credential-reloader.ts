@@ -5,7 +5,8 @@
  * Invariants:
  * 1. Files take effect only after two consecutive polls have read the same, so a write in progress is not loaded.
  * 2. Files that cannot be used change nothing. They are reported, and tried again at every poll.
- * 3. Unusable credentials of the node do not delay a change of its clients, nor the other way round.
+ * 3. A clients file that is deleted lists nobody, like an empty one. It is reported, because it prevents the next start.
+ * 4. Unusable credentials of the node do not delay a change of its clients, nor the other way round.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
@@ -18,6 +19,7 @@ import { CredentialFiles, clientsFile, type FileContents, secretFile } from './c
 const pollIntervalMs = 500
 /** A lasting problem is reported again after this long, because it would also prevent the next start. */
 const reminderMs = 600_000
+const remedy = 'create it before the next start, even if it is empty'
 
 export interface ReloaderOptions {
   readonly environment: NodeJS.ProcessEnv
@@ -90,12 +92,18 @@ export class CredentialReloader {
     const isSettled = isDeepStrictEqual(contents, this.#lastRead)
     this.#lastRead = contents
     if (!isSettled) return
-    const changed = [...contents].filter(([name, content]) => !isDeepStrictEqual(content, this.#loaded.get(name)))
+    const isDeleted = isMissing(contents.get(clientsFile))
+    const wanted = isDeleted ? new Map(contents).set(clientsFile, Buffer.alloc(0)) : contents
+    const changed = [...wanted].filter(([name, content]) => !isDeepStrictEqual(content, this.#loaded.get(name)))
     const problem = this.#tryToLoad(transport, new Map(changed))
     if (problem !== null && changed.length > 1)
       for (const isClients of [true, false])
         this.#tryToLoad(transport, new Map(changed.filter(([name]) => (name === clientsFile) === isClients)))
-    this.#report(problem)
+    const problems = [
+      ...(isDeleted ? [`the file in ${clientsFile} is missing, so no restricted client is admitted: ${remedy}`] : []),
+      ...(problem === null ? [] : [`keeping the previous credentials: ${problem}`]),
+    ]
+    this.#report(problems.join('; ') || null)
   }
 
   /** Returns null, or the reason why nothing was changed. */
@@ -125,10 +133,14 @@ export class CredentialReloader {
     const reported = this.#reported
     if (problem === reported?.problem && atMs - reported.atMs < reminderMs) return
     this.#reported = problem === null ? null : { problem, atMs }
-    if (problem !== null) this.#options.warn(`keeping the previous credentials: ${problem}`)
+    if (problem !== null) this.#options.warn(problem)
     else if (reported !== null) this.#options.info('the credential files are usable again')
   }
 }
+
+/** Other failures to read, such as a lack of descriptors, do not show what the operator wants. */
+const isMissing = (content: Buffer | string | undefined) =>
+  typeof content === 'string' && /^ENO(?:ENT|TDIR)/.test(content)
 
 const secretsOf = ({ secret = [] }: TcpSecurity): string[] => [secret].flat().map((each) => each.trim())
 

@@ -1,9 +1,13 @@
 /**
  * Implements `open`: it lays the environment's settings over the program's options, and opens the store of its role.
  *
- * Invariant: an error names variables, and not the flags or the options that they stand for.
+ * Invariants:
+ * 1. An error names variables, and not the flags or the options that they stand for.
+ * 2. No setting of the store comes from `process.env` in place of the environment that was given.
  */
 
+import { isDeepStrictEqual } from 'node:util'
+import { keysOf } from '../backup/archive/settings.js'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
 import { isUrl } from '../base/urls.js'
@@ -19,6 +23,7 @@ import { serveOptions, variableOf } from './setting-table.js'
 import { clientSettingsOf, httpOf, memberSettingsOf, restoreFromOf, storeSettingsOf } from './settings.js'
 import { withStatusServer } from './status-server.js'
 import type { OpenOptions } from './types.js'
+import { checkVariables } from './variable-checks.js'
 
 type StoreOptions = Omit<OpenOptions, 'transport' | 'env'>
 
@@ -27,18 +32,20 @@ export async function openConfigured(
   environment: NodeJS.ProcessEnv,
 ): Promise<Node | LocalStore> {
   try {
+    checkVariables(environment)
+    checkBinary(environment)
     const role = roleOf(environment)
     const read = new SettingReader({}, environment, transport)
     if (/^(?:true|false)$/i.test(`${read.text('bootstrap')}`))
       throw read.invalid('bootstrap', 'a list of the initial members, such as a=10.0.0.1:7000')
     if (read.usesTcp && read.text('seeds')?.includes('=')) throw read.invalid('seeds', 'addresses without ids')
-    const options = withAwsVariables(merged(given, read), environment, role)
+    const options = withAwsVariables(withArchiveKey(merged(given, read), given), environment, role)
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
     const { store } = await withStatusServer(httpOf(read), options, () => openAs(role, read, options))
     // The key is read on demand, because a client that takes no backups may lack the key's file.
     const backups = 'cluster' in store ? store.cluster : store
-    backups.useBackupKey(() => read.archiveKeys ?? given.archive?.encryptionKey)
+    backups.useBackupKey(() => read.archiveKeys ?? given.archive?.encryptionKey ?? false)
     return store
   } catch (error) {
     if (error instanceof QuorateError) {
@@ -50,6 +57,14 @@ export async function openConfigured(
   }
 }
 
+/** A process loads one binary for all its stores, so only its own environment can choose it. */
+function checkBinary({ QUORATE_LEVELDB: wanted }: NodeJS.ProcessEnv): void {
+  if (wanted !== undefined && wanted !== process.env['QUORATE_LEVELDB'])
+    throw new InvalidArgumentError(
+      'QUORATE_LEVELDB applies to the whole process: set it in the environment of the process, and not only in `env`',
+    )
+}
+
 /** Nested options are merged too, so that `QUORATE_ARCHIVE` keeps the program's credentials, for example. */
 function merged(given: StoreOptions, read: SettingReader): StoreOptions {
   const settings: StoreOptions = storeSettingsOf(read, given.archive?.to)
@@ -57,6 +72,18 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
     .filter((name) => given[name] !== undefined)
     .map((name) => [name, { ...given[name], ...settings[name] }])
   return { ...withoutUndefined(given), ...settings, ...Object.fromEntries(nested) }
+}
+
+/** `false` stands for no key, because the archive would otherwise look for an unused one in `process.env`. */
+function withArchiveKey(options: StoreOptions, given: StoreOptions): StoreOptions {
+  const { archive } = options
+  if (archive === undefined) return options
+  const own = keysOf(given.archive ?? {})
+  if (own.length > 0 && !isDeepStrictEqual(own, keysOf(archive)))
+    throw new InvalidArgumentError(
+      'The option `archive.encryptionKey` differs from QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE: remove one of them',
+    )
+  return { ...options, archive: { encryptionKey: false, ...archive } }
 }
 
 function withAwsVariables(options: StoreOptions, environment: NodeJS.ProcessEnv, role: StoreRole): StoreOptions {

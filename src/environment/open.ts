@@ -3,7 +3,7 @@
 import { detached } from '../base/detached.js'
 import { onDemand } from '../base/on-demand.js'
 import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
-import { absolute, withAbsoluteArchive } from '../node/absolute-paths.js'
+import { absoluteSetting, withAbsoluteArchive } from '../node/absolute-paths.js'
 import { openWithin } from '../node/lifecycle.js'
 import { nodeShapes } from '../node/option-shapes.js'
 import type { OpenOptions, Quorate } from './types.js'
@@ -20,8 +20,8 @@ const load = onDemand(() => import('./open-configured.js'))
  * | `QUORATE_ID`, with `QUORATE_BOOTSTRAP` or `QUORATE_LISTEN` | a member of a cluster |
  * | `QUORATE_SEEDS` alone | a client of a cluster |
  *
- * @throws InvalidArgumentError if the configuration is incomplete, a variable is invalid or misspelled, or the module
- * of a job does not exist. Otherwise it rejects as `openLocal` or `openNode` does.
+ * @throws InvalidArgumentError if the configuration is incomplete, a variable is empty, invalid or misspelled, or the
+ * module of a job does not exist. Otherwise it rejects as `openLocal` or `openNode` does.
  * @example
  * await using store = await open({ location: './data' })
  * await store.kv.put('greeting', 'hello')
@@ -35,8 +35,8 @@ export async function open(rawOptions: OpenOptions = noOptions): Promise<Quorate
     timeoutMs,
     ...options
   } = withAbsoluteArchive(takeOptions(nodeShapes.open, rawOptions))
-  const resolved = { ...options, location: absolute(location) }
-  // A name without a value is kept, because it shows that a key was meant (archive-key.ts).
+  const resolved = { ...options, location: absoluteSetting('`location`', location) }
+  // A name without a value is kept, because it counts as an empty variable.
   const variables = Object.entries(env).map(([name, value]) => [name, value == null ? undefined : String(value)])
   const openStore = async () => (await load()).openConfigured(resolved, Object.fromEntries(variables))
   return detached(() => openWithin({ signal, timeoutMs }, openStore))

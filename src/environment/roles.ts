@@ -4,9 +4,7 @@
  * Invariant: a process that may be meant for a cluster never gets a local store, whose locks would exclude nobody.
  */
 import { InvalidArgumentError } from '../base/errors.js'
-import { likelyName } from '../base/options/messages.js'
-import { credentialVariables } from './credential-files.js'
-import { type ServeOption, serveOptions, variableOf } from './setting-table.js'
+import { credentialVariables, type ServeOption, serveOptions, variableOf } from './setting-table.js'
 
 export type StoreRole = 'local' | 'member' | 'client'
 
@@ -21,27 +19,14 @@ const allowed = {
   local: [...ofEveryRole, ...variablesOf(/^(?:data|archive|restore|shards)/)],
   client: [...ofEveryRole, ...variablesOf(/^(?:seeds|cluster-id|transport|insecure-)/), ...credentialVariables],
 }
-const others = ['role', 'leveldb', 'archive-key', 'archive-key-file', 'lock-name', 'lock-token'].map(variableOf)
-const known = [...roleVariables, ...others]
 
 const asMember = 'QUORATE_ID and QUORATE_BOOTSTRAP for a member'
 const choices = `set ${asMember}, or QUORATE_SEEDS for a client`
 
-/** Throws InvalidArgumentError if the configuration is partial, contradictory or misspelled. */
+/** Throws InvalidArgumentError if the configuration is partial or contradictory. */
 export function roleOf(environment: NodeJS.ProcessEnv): StoreRole {
   const isSet = (name: string) => Boolean(environment[name]?.trim())
-  for (const name of Object.keys(environment).filter(isSet)) {
-    if (known.includes(name) || describesService(name, environment[name]!)) continue
-    const meant = meantBy(name)
-    if (meant !== undefined && !isSet(meant))
-      throw new InvalidArgumentError(`Unknown environment variable ${name}: did you mean ${meant}?`)
-    // Ignoring it would restore something else, or nothing.
-    if (name.startsWith('QUORATE_RESTORE_'))
-      throw new InvalidArgumentError(
-        `Unknown environment variable ${name}: a restore has ${variablesOf(/^restore/).join(', ')}`,
-      )
-  }
-  const stated = environment['QUORATE_ROLE']?.trim() || undefined
+  const stated = environment['QUORATE_ROLE']?.trim()
   // A script may run as a client in the environment of a member.
   if (stated === 'member' || stated === 'client') return stated
   if (stated !== undefined && stated !== 'local')
@@ -63,19 +48,3 @@ export function roleOf(environment: NodeJS.ProcessEnv): StoreRole {
     )
   return role
 }
-
-/** Kubernetes describes each Service in variables that start with its name. */
-const describesService = (name: string, value: string) =>
-  /^[a-z]+_+PORT$|SERVICE_(?:HOST|PORT)|PORT_\d/i.test(name) || /PORT=(?:tcp|udp|sctp):/.test(`${name}=${value}`)
-
-/** Returns the known variable of which this unknown one is a near miss. */
-function meantBy(name: string): string | undefined {
-  const [, prefix, rest] = /^(q[a-z]+)_+(.+)$/i.exec(name) ?? []
-  if (prefix === undefined || likelyName(prefix, ['quorate']) === undefined) return undefined
-  // `likelyName` knows the usual names of a data directory as those of `location`.
-  const stems = known.map((each) => (each === 'QUORATE_DATA' ? 'location' : stemOf(each.slice('QUORATE_'.length))))
-  const stem = likelyName(stemOf(rest!), [...stems, 'data'])
-  return stem === 'data' ? 'QUORATE_DATA' : known[stems.indexOf(stem!)]
-}
-
-const stemOf = (name: string) => name.replaceAll('_', '').toLowerCase()

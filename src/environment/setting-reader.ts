@@ -8,10 +8,11 @@ import { parseAddress } from '../transport/tcp/options.js'
 import { archiveKeysOf } from './archive-key.js'
 import { type ServeOption, variableOf } from './setting-table.js'
 import type { OpenOptions } from './types.js'
+import { checkExpanded } from './variable-checks.js'
 
 export type Flags = Readonly<Record<string, string | undefined>>
 
-/** Reads each setting from its flag, or else from its variable. An empty variable counts as unset. */
+/** Reads each setting from its flag, or else from its variable. The environment has passed `checkVariables`. */
 export class SettingReader {
   readonly #flags: Flags
   readonly environment: NodeJS.ProcessEnv
@@ -65,6 +66,7 @@ export class SettingReader {
   text(name: ServeOption): string | undefined {
     const flag = this.#flags[name]?.trim()
     if (flag === '') throw new InvalidArgumentError(`Expected a value for --${name}, got an empty string`)
+    if (flag !== undefined) checkExpanded(variableOf(name), `--${name}`, flag)
     return flag ?? (this.environment[variableOf(name)]?.trim() || undefined)
   }
 

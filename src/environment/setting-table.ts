@@ -1,4 +1,4 @@
-/** The flags of `quorate serve`, which are also the variables of `open`, with their help texts. */
+/** The flags of `quorate serve` with their help texts, and all variables that `open` and the commands read. */
 import { defaultLimits } from '../kv/limits.js'
 import { taskHeapHelp } from './task-heap.js'
 
@@ -53,7 +53,7 @@ export const serveOptions = {
   'rejoin-if-corrupt': 'set a corrupt data directory aside, and copy the data from the other nodes',
   'insecure-allow-remote': 'allow --listen beyond loopback without QUORATE_SECRET or certificates',
   'insecure-allow-plain': 'also accept peers without credentials, while a running cluster gets its first ones',
-  'http-allow-remote': 'allow --http beyond loopback; the status page has no authentication',
+  'http-allow-remote': 'allow --http beyond loopback, for the metrics and the probes; the page stays on loopback',
 } as const
 
 export type ServeOption = keyof typeof serveOptions
@@ -67,3 +67,21 @@ export const serveFlags: readonly ServeOption[] = [
 ]
 
 export const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`
+
+export const certificateFiles = ['tls-key', 'tls-cert', 'tls-ca'].map(variableOf)
+const credentialFiles = [...['secret-file', 'clients-file'].map(variableOf), ...certificateFiles]
+export const credentialVariables = [variableOf('secret'), ...credentialFiles]
+
+export const knownVariables = [
+  ...[...Object.keys(serveOptions), 'role', 'leveldb', 'archive-key', 'archive-key-file'].map(variableOf),
+  ...credentialVariables,
+]
+
+/** A cluster has no id before its first start, and a host may have no zone. */
+export const mayBeEmpty = ['cluster-id', 'zone'].map(variableOf)
+
+/** These must have no quotes and nothing unexpanded. A zone is no path, but `$(ZONE)` would join all zones into one. */
+export const pathVariables = [
+  ...['data', 'archive', 'archive-key-file', 'restore', 'jobs', 'job-storage', 'zone'].map(variableOf),
+  ...credentialFiles,
+]

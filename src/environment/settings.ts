@@ -211,7 +211,7 @@ export function httpOf(read: SettingReader): ServeSettings['http'] {
   const target = parseAddress(address)
   if (!isLoopback(target.host) && !allowsRemote)
     throw new InvalidArgumentError(
-      `Refusing to serve the status page on ${address}: it has no authentication, and shows addresses, lock names and errors. Pass --http-allow-remote on a network that you trust`,
+      `Refusing to serve the status on ${address}: its metrics and probes have no authentication, and show addresses, queue names and errors. Pass --http-allow-remote on a network that you trust`,
       'INSECURE_LISTEN',
     )
   return target

@@ -27,7 +27,10 @@ export interface OpenOptions
    * module can run on the engine's thread. Default: the module in `QUORATE_TRANSPORT`, or else `tcp()`.
    */
   readonly transport?: Transport | TransportFactory<TransportSettings> | URL | undefined
-  /** The variables to read. Default: `process.env`. */
+  /**
+   * The variables to read in place of `process.env`, including `NODE_ENV` and `AWS_*`. An `undefined` value counts as
+   * empty. Only `QUORATE_LEVELDB` belongs to the process. Default: `process.env`.
+   */
   readonly env?: Readonly<Record<string, string | undefined>> | undefined
 }
 

@@ -1,7 +1,8 @@
 /** Resolves the paths of a call at once, because the application may change its working directory while code loads. */
 
-import { resolve } from 'node:path'
+import { isAbsolute, resolve } from 'node:path'
 import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
+import { refuseShellSyntax } from '../base/shell-syntax.js'
 import { isUrl } from '../base/urls.js'
 
 /** A value that cannot be resolved is returned as it is, so that the code that uses it reports the error. */
@@ -13,11 +14,19 @@ export function absolute<Path>(path: Path): Path | string {
   }
 }
 
+/** Like `absolute`, for a directory that may be created. A program's absolute path is taken literally. */
+export function absoluteSetting<Path>(label: string, path: Path): Path | string {
+  if (typeof path === 'string' && !isAbsolute(path)) refuseShellSyntax(label, path)
+  return absolute(path)
+}
+
 /** With `openDatabase`, the location need not be a path. */
 export function withAbsoluteLocation<Options extends { location: string; openDatabase?: unknown }>(
   options: Options,
 ): Options {
-  return options.openDatabase === undefined ? { ...options, location: absolute(options.location) } : options
+  return options.openDatabase === undefined
+    ? { ...options, location: absoluteSetting('`location`', options.location) }
+    : options
 }
 
 /** Resolves the location of a backup or an archive, unless it is a URL. */
@@ -31,5 +40,6 @@ export function withAbsoluteArchive<Options extends { archive?: ArchiveOptions |
   options: Options,
 ): Options {
   const { archive } = options
-  return archive === undefined ? options : { ...options, archive: { ...archive, to: absoluteUnlessUrl(archive.to) } }
+  if (archive === undefined || isUrl(archive.to)) return options
+  return { ...options, archive: { ...archive, to: absoluteSetting('The path of `archive`', archive.to) } }
 }

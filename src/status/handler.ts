@@ -4,12 +4,14 @@
  * Invariants:
  * 1. The handler is read-only, and accepts only GET and HEAD.
  * 2. Concurrent HTTP requests share one query of the cluster.
- * 3. The metrics and the probes respond even if no group has a majority.
+ * 3. The metrics and the probes respond to everybody, even if no group has a majority.
+ * 4. The page and its JSON are refused as a whole unless the application authorizes the request. They are not filtered,
+ *    because any of their messages may hold a name.
  */
 
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
-import { shape, string } from '../base/options/option-kinds.js'
+import { callback, shape, string } from '../base/options/option-kinds.js'
 import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { toPage } from './page.js'
@@ -17,15 +19,21 @@ import { metricsType } from './prometheus.js'
 import { Reports, type StatusSource, type StatusStore } from './reports.js'
 
 /** @internal */
-export const handlerShape = shape({ path: string })
+export const handlerShape = shape({ path: string, authorize: callback })
 
 /** The options of `statusHandler` and `statusFetchHandler`. */
-export interface StatusHandlerOptions {
+export interface StatusHandlerOptions<Incoming = IncomingMessage | Request> {
   /**
    * The path of the page, such as `'/quorate'`. Set it when the server does not strip the mount path from the URL, as
    * with `node:http` and Fastify. Default: `/`, which suits an Express router wherever it is mounted.
    */
   readonly path?: string | undefined
+  /**
+   * Decides whether a request may see the page and its JSON, which show the names of locks, views and jobs. Any result
+   * but `true` gives status 403, and an exception gives 500. It is not called for the metrics and the probes. Default:
+   * nobody may.
+   */
+  readonly authorize?: ((request: Incoming) => boolean | Promise<boolean>) | undefined
 }
 
 /**
@@ -39,6 +47,10 @@ const securityHeaders = {
   'x-content-type-options': 'nosniff',
 }
 
+const openPaths = ['/metrics', '/live', '/ready']
+const notAuthorized =
+  'Not authorized. A status handler shows this page if its option `authorize` returns true. QUORATE_HTTP and --http show it only at a loopback address, such as 127.0.0.1.\n'
+
 interface Reply {
   readonly code: number
   readonly type: string
@@ -46,8 +58,8 @@ interface Reply {
 }
 
 /**
- * Creates a request handler for monitoring a node and its cluster, or a local store. It has no authentication and reveals
- * the names of locks, queues and views, addresses and errors, so protect it as you do your other internal pages.
+ * Creates a request handler for monitoring a node and its cluster, or a local store. The page and its JSON need
+ * the option `authorize`. The metrics and the probes are open, and reveal the names of queues, addresses and errors.
  *
  * | path | response |
  * |---|---|
@@ -65,12 +77,15 @@ interface Reply {
  * const server = createServer(statusHandler(node)).listen(8080, '127.0.0.1')
  * process.once('SIGTERM', () => server.close())
  */
-export function statusHandler(node: StatusSource | StatusStore, options: StatusHandlerOptions = {}): StatusHandler {
+export function statusHandler<Incoming extends IncomingMessage = IncomingMessage>(
+  node: StatusSource | StatusStore,
+  options: StatusHandlerOptions<Incoming> = {},
+): StatusHandler {
   checkSurplus('statusHandler', 2, arguments)
   const routeOf = createRouter(node, options)
   return async (request, response, next) => {
     const url = request.url ?? '/'
-    const route = routeOf(url.split('?', 1)[0]!)
+    const route = routeOf(url.split('?', 1)[0]!, request as Incoming)
     if (route === undefined && next !== undefined) return next()
     // Express strips the mount path from `url`, and keeps the full URL in `originalUrl`.
     const { originalUrl = url } = request as IncomingMessage & { readonly originalUrl?: string }
@@ -94,7 +109,7 @@ export function statusHandler(node: StatusSource | StatusStore, options: StatusH
  */
 export function statusFetchHandler(
   node: StatusSource | StatusStore,
-  options: StatusHandlerOptions = {},
+  options: StatusHandlerOptions<Request> = {},
 ): (request: Request) => Promise<Response> {
   checkSurplus('statusFetchHandler', 2, arguments)
   const routeOf = createRouter(node, options)
@@ -104,7 +119,7 @@ export function statusFetchHandler(
         'Expected a Request: in Hono, pass `context.req.raw`; for node:http, use statusHandler',
       )
     const { pathname } = new URL(request.url)
-    const reply = await replyTo(routeOf(pathname), request.method, pathname)
+    const reply = await replyTo(routeOf(pathname, request), request.method, pathname)
     return new Response(request.method === 'HEAD' ? null : reply.body, {
       status: reply.code,
       headers: headersOf(reply),
@@ -115,8 +130,8 @@ export function statusFetchHandler(
 /** `base` is the path that the browser has requested. */
 type Route = (base: string) => Promise<Reply>
 
-function createRouter(node: StatusSource | StatusStore, options: StatusHandlerOptions) {
-  const { path = '' } = takeOptions(handlerShape, options)
+function createRouter<Incoming>(node: StatusSource | StatusStore, options: StatusHandlerOptions<Incoming>) {
+  const { path = '', authorize } = takeOptions(handlerShape, options)
   const reports = new Reports(node)
   const root = path.replace(/\/+$/, '')
   const routes: Readonly<Record<string, Route>> = {
@@ -137,9 +152,21 @@ function createRouter(node: StatusSource | StatusStore, options: StatusHandlerOp
       return probe(notReady, [...problems, ...warnings])
     },
   }
-  return (requestPath: string): Route | undefined => {
+  return (requestPath: string, request: Incoming): Route | undefined => {
     const routePath = requestPath.slice(root.length).replace(/\/$/, '')
-    return requestPath.startsWith(root) && Object.hasOwn(routes, routePath) ? routes[routePath] : undefined
+    if (!requestPath.startsWith(root) || !Object.hasOwn(routes, routePath)) return undefined
+    const route = routes[routePath]!
+    if (openPaths.includes(routePath)) return route
+    return async (base) => (await refusalOf(() => authorize?.(request))) ?? route(base)
+  }
+}
+
+/** Resolves to undefined if the request is authorized. The application's error is not for a visitor to read. */
+async function refusalOf(authorize: () => unknown): Promise<Reply | undefined> {
+  try {
+    return (await authorize()) === true ? undefined : { code: 403, type: 'text/plain', body: notAuthorized }
+  } catch {
+    return { code: 500, type: 'text/plain', body: 'The function `authorize` of the status handler has failed\n' }
   }
 }
 

@@ -173,7 +173,6 @@ describe('the key of a backup', () => {
       await store.close()
       await expectFailure(salvageLocal(location, createWriteStream(file)), 'INVALID_ARGUMENT')
       expect(await checkLocal(location)).to.include({ isComplete: true })
-      await expectFailure(open({ location, archive, env: {} }), 'INVALID_ARGUMENT', /QUORATE_ARCHIVE_KEY is set/)
       await using confirmed = await site.open({ encryptionKey: false })
       await confirmed.kv.put('public', 'value')
       await confirmed.close()

@@ -202,7 +202,8 @@ describe('npx quorate', () => {
         out: 'value\n',
         error: '',
       })
-      const half = await inProcess(directory, words.slice(1), { ...env, QUORATE_TLS_CA: '' })
+      delete env['QUORATE_TLS_CA']
+      const half = await inProcess(directory, words.slice(1), env)
       expect(half.code).to.equal(2)
       expect(half.error).to.include('QUORATE_TLS_CA is not set')
     }))

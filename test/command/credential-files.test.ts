@@ -72,7 +72,7 @@ describe('the credential files', () => {
 
   it('leave QUORATE_SECRET its meaning, even with several lines', async () => {
     const wrapped = `${next}\n${current}\n`
-    const change = await open({ CLIENTS_FILE: '[]' }, { QUORATE_SECRET: wrapped, QUORATE_SECRET_FILE: '' })
+    const change = await open({ CLIENTS_FILE: '[]' }, { QUORATE_SECRET: wrapped })
     expect((await change({ CLIENTS_FILE: '[ ]' }))?.secret).to.equal(wrapped)
   })
 
@@ -105,7 +105,7 @@ describe('the credential files', () => {
       [{ SECRET_FILE: `[${next}]` }, /JSON array/],
       [{ SECRET_FILE: '{"error":"unauthorized","status":401}' }, /Line 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","prefix":""}]` }, /entry 1/],
-      [{ CLIENTS_FILE: '' }, /JSON array/],
+      [{ CLIENTS_FILE: '[' }, /JSON array/],
       [{ CLIENTS_FILE: `["${shop}"]` }, /entry 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","readonly":true}]` }, /entry 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","prefix":null}]` }, /entry 1/],
@@ -135,6 +135,22 @@ describe('the credential files', () => {
     aheadMs = 600_000
     await change({})
     expect(warnings).to.have.length(2)
+  })
+
+  it('list no clients if that file is blank or deleted, and a deleted one prevents the start', async () => {
+    const listed = { CLIENTS_FILE: `[{"secret":"${shop}"}]` }
+    const change = await open({ SECRET_FILE: current, CLIENTS_FILE: '' })
+    for (const content of ['\uFEFF \r\n', null]) {
+      expect((await change(listed))?.clients).to.have.length(1)
+      expect(await change({ CLIENTS_FILE: content }, 1), 'while it may be being replaced').to.equal(undefined)
+      expect(await change({})).to.deep.include({ secret: [current], clients: [] })
+    }
+    expect(warnings).to.have.length(1)
+    expect(warnings[0]).to.include('QUORATE_CLIENTS_FILE is missing')
+    const start = open({ SECRET_FILE: current }, { QUORATE_CLIENTS_FILE: join(directory, 'CLIENTS_FILE') })
+    expect(String(await failureOf(start))).to.include('QUORATE_CLIENTS_FILE cannot be read: ENOENT')
+    await change(listed)
+    expect(await change({ SECRET_FILE: null, CLIENTS_FILE: null })).to.deep.include({ secret: [current], clients: [] })
   })
 
   it('may be pipes, which are read once', async () => {

@@ -213,7 +213,7 @@ describe('the settings of quorate serve', () => {
   const abc = { id: 'b', bootstrap: 'a,b,c' }
 
   it('need only ids for a cluster on one machine', () => {
-    const { node, tcp, http } = settingsOf(abc, { QUORATE_SEEDS: '127.0.0.1:7001', QUORATE_HTTP: '' }, false)
+    const { node, tcp, http } = settingsOf(abc, { QUORATE_SEEDS: '127.0.0.1:7001' }, false)
     expect(node)
       .to.include({ location: join('data', 'b'), workers: 0 })
       .and.not.have.property('seeds')

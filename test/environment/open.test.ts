@@ -6,6 +6,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { roleOf } from '../../src/environment/roles.js'
+import { checkVariables } from '../../src/environment/variable-checks.js'
 import { InvalidArgumentError, type LocalStore, Node, open, openLocal } from '../../src/index.js'
 import { statusFetchHandler } from '../../src/status/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
@@ -30,7 +31,7 @@ describe('open', () => {
   afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
   for (const [line, role] of Object.entries({
-    '_SEEDS= _DATA=x _ARCHIVE=y': 'local',
+    '_ZONE= _DATA=x _ARCHIVE=y': 'local',
     '_PORT=tcp://10.0.0.1:80 _SERVICE_HOST=x _PORT_80_TCP_ADDR=x _HTTP_PORT=tcp://x _DATA_SERVICE_PORT=1': 'local',
     '_LOCK_NAME=x _LEVELDB=stock _VERSION=1 QUOTE_ID=1': 'local',
     'NODE_ENV=production _ROLE=local': 'local',
@@ -39,6 +40,7 @@ describe('open', () => {
     '_SEEDS=1 _LISTEN=2': 'member',
   }))
     it(`chooses "${role}" for ${line}`, () => {
+      checkVariables(envOf(line))
       expect(roleOf(envOf(line))).to.equal(role)
     })
 
@@ -55,7 +57,7 @@ describe('open', () => {
     })
 
   for (const [line, message] of Object.entries({
-    'NODE_ENV=production _SEEDS=': /QUORATE_ROLE=local/,
+    'NODE_ENV=production': /QUORATE_ROLE=local/,
     '_ROLE=local _BOOTSTRAP=a': /QUORATE_BOOTSTRAP applies only to a cluster/,
     '_ROLE=server': /local, member or client/,
     '_ROLE=client': /QUORATE_SEEDS/,
@@ -64,7 +66,7 @@ describe('open', () => {
     '_BOOTSTRAP=a,b,c': /QUORATE_ID with this node's id$/,
     '_SEEDS=1 _ZONE=x': /QUORATE_ZONE applies only to a member/,
     '_SEED=1': /mean QUORATE_SEEDS/,
-    '_RESTORE=x _RESTORE_TIME=y': /QUORATE_RESTORE_TIME: a restore has .*QUORATE_RESTORE_AT/,
+    '_RESTORE=x _RESTORE_TIME=y': /QUORATE_RESTORE_TIME: remove it, .*QUORATE_RESTORE_AT/,
     'QUOARTE_SEEDS=1': /mean QUORATE_SEEDS/,
     '_BOOTSTRAP=true': /list of the initial/,
     '_SEEDS=a=127.0.0.1:1': /without ids/,
@@ -172,7 +174,7 @@ describe('open', () => {
     it(`serves the status of ${line ? 'a member' : 'a local store'} by Request and Response`, async () => {
       await using store = await open({ location, env: envOf(line), transport: new MemoryNetwork().transport('a') })
       await store.ready()
-      const handler = statusFetchHandler(store, { path: '/q' })
+      const handler = statusFetchHandler(store, { path: '/q', authorize: () => true })
       const send = (path: string, method = 'GET') => handler(new Request(`http://localhost${path}`, { method }))
       await store.locks.acquire('<report>')
       await store.kv.view('users/').withIndex('name', String).buildIndexes()

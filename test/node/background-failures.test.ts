@@ -154,7 +154,7 @@ describe('a callback of the application that fails', () => {
   it('does not make the status handler reject by responding first', () =>
     withSite(async (site) => {
       const [node] = await site.bootstrap('a')
-      const handler = statusHandler(node!)
+      const handler = statusHandler(node!, { authorize: () => true })
       let handled: unknown
       const server = createServer((request, response) => {
         handled = handler(request, response)

@@ -187,7 +187,7 @@ describe('the flags of the reference', () => {
       for (const template of serveLines) {
         const line = expand(template).replaceAll('FREE', (await freeAddresses(1))[0]!)
         const env = { ...process.env }
-        if (line.includes('--transport')) env['QUORATE_SECRET'] = ''
+        if (line.includes('--transport')) delete env['QUORATE_SECRET']
         for (const [, flag, value = 'true'] of source === 'flags' ? [] : line.matchAll(/(--\S+)(?: (?!--)(\S+))?/g))
           env[sections.get('quorate serve')!.find(({ name }) => name === flag)!.type] = value
         const child = spawnChild(process.execPath, [main, ...(source === 'flags' ? line.split(' ') : ['serve'])], {

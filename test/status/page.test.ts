@@ -83,7 +83,7 @@ describe('the status of a cluster', () => {
       clusterStatus: async () => status,
       locks: { list: async () => list },
     }
-    await withServer(statusHandler(source), async (url) => {
+    await withServer(statusHandler(source, { authorize: () => true }), async (url) => {
       const { title, text, nodes, groups, locks, foreign, width, requested, ...usage } = await renderInBrowser(url)
       expect(title).to.equal('quorate: healthy')
       expect(text).to.include('The cluster is healthy.')

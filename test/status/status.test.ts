@@ -35,7 +35,7 @@ describe('the status of a cluster', () => {
   after(() => cluster?.close())
 
   it('is served read-only, and only under its mount path', () =>
-    withServer(statusHandler(first, { path: '/quorate/' }), async (url) => {
+    withServer(statusHandler(first, { path: '/quorate/', authorize: () => true }), async (url) => {
       expect((await textOf(`${url}/quorate`)).text).to.include('href="/quorate/json"')
       expect((await textOf(`${url}/quorate/metrics?x`)).code).to.equal(200)
       for (const path of ['/', '/metrics', '/quorate/readyz', '/quorate/__proto__', '/quoratejson'])
@@ -106,7 +106,7 @@ describe('the status of a cluster', () => {
     expect(lines.some((line) => /^info quorate node n1: group 1 is led by n[123]$/.test(line))).to.equal(true)
 
     await cluster.stop('n2')
-    await withServer(statusHandler(first), async (url) => {
+    await withServer(statusHandler(first, { authorize: () => true }), async (url) => {
       await until(async () => (await textOf(`${url}/ready`)).code === 503)
       expect((await textOf(`${url}/ready`)).text).to.match(/group [012] has no leader/)
       expect((await textOf(`${url}/live`)).code).to.equal(200)

@@ -328,7 +328,7 @@ export const nodeTrials: Trials = {
     },
   },
   statusHandler: {
-    samples: () => ({ path: ['/quorate'] }),
+    samples: () => ({ path: ['/quorate'], authorize: [() => true] }),
     async run(options, f) {
       await using server = createServer(statusHandler(f.node, options)).listen(0, '127.0.0.1')
       await once(server, 'listening')

@@ -10,7 +10,7 @@ const main = fileURLToPath(new URL('../../../bundle/command/main.js', import.met
 /** Requests one path from the node's status handler. */
 export async function httpOf(node: Node, path: string): Promise<{ code: number; text: string }> {
   let response = { code: 0, text: '' }
-  await withServer(statusHandler(node), async (url) => {
+  await withServer(statusHandler(node, { authorize: () => true }), async (url) => {
     response = await textOf(url + path)
   })
   return response

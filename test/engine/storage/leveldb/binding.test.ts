@@ -20,7 +20,7 @@ import { newSeed } from '../../../support/seed.js'
 
 const root = fileURLToPath(packageFileUrl(''))
 const run = (args: string[], env: NodeJS.ProcessEnv) =>
-  promisify(execFile)(process.execPath, args, { env: { ...process.env, QUORATE_LEVELDB: '', ...env } })
+  promisify(execFile)(process.execPath, args, { env: { ...process.env, QUORATE_LEVELDB: undefined, ...env } })
 
 /** Opens a node of the package in `from`, counts the visit in its directory, and reports what it runs on. */
 async function visit(location: string, env: NodeJS.ProcessEnv, from = root) {

@@ -1,0 +1,61 @@
+/**
+ * Checks the whole environment against the setting table, before `open` or any command reads a part of it.
+ *
+ * Invariants:
+ * 1. A variable that is present has a value, unless the table lets it be empty. A template leaves a variable empty when
+ *    its source is missing, and treating that as unset would end backups or authentication.
+ * 2. No error repeats a value, which may be a secret.
+ */
+import { InvalidArgumentError } from '../base/errors.js'
+import { likelyName } from '../base/options/messages.js'
+import { refuseShellSyntax } from '../base/shell-syntax.js'
+import { knownVariables, mayBeEmpty, pathVariables } from './setting-table.js'
+
+/** Throws InvalidArgumentError if a variable is empty, unexpanded or misspelled. */
+export function checkVariables(environment: NodeJS.ProcessEnv): void {
+  for (const [name, value = ''] of Object.entries(environment)) {
+    if (!knownVariables.includes(name)) {
+      // `quorate lock` describes its lock to its program, which may run other commands.
+      if (!describesService(name, value) && !name.startsWith('QUORATE_LOCK_')) checkUnknown(name, environment)
+    } else if (value.trim() === '' && !mayBeEmpty.includes(name))
+      throw new InvalidArgumentError(`${name} is empty: give it a value, or remove the variable`)
+    else checkExpanded(name, name, value)
+  }
+}
+
+/** Checks the value of a variable, or of its flag. `label` names the one that was used. */
+export function checkExpanded(variable: string, label: string, value: string): void {
+  // A secret may have any characters, but one that is only a reference could be guessed.
+  const isReference = /^["']?\$(?:\{.*\}|\(.*\))["']?$/.test(value.trim())
+  if (isReference || pathVariables.includes(variable)) refuseShellSyntax(label, value)
+}
+
+function checkUnknown(name: string, environment: NodeJS.ProcessEnv): void {
+  // Ignoring one of these would restore something else, or leave an archive without its key or its retention.
+  const [family] = /^QUORATE_(?:ARCHIVE|RESTORE)(?=_)/.exec(name) ?? []
+  if (family !== undefined)
+    throw new InvalidArgumentError(
+      `Unknown environment variable ${name}: remove it, or use one of ${knownVariables.filter((each) => each.startsWith(family)).join(', ')}`,
+    )
+  const meant = meantBy(name)
+  if (meant !== undefined && !environment[meant]?.trim())
+    throw new InvalidArgumentError(`Unknown environment variable ${name}: did you mean ${meant}?`)
+}
+
+/** Kubernetes describes each Service in variables that start with its name. */
+const describesService = (name: string, value: string) =>
+  /^[a-z]+_+PORT$|SERVICE_(?:HOST|PORT)|PORT_\d/i.test(name) || /PORT=(?:tcp|udp|sctp):/.test(`${name}=${value}`)
+
+/** Returns the known variable of which this unknown one is a near miss. */
+function meantBy(name: string): string | undefined {
+  const [, prefix, rest] = /^(q[a-z]+)_+(.+)$/i.exec(name) ?? []
+  if (prefix === undefined || likelyName(prefix, ['quorate']) === undefined) return undefined
+  // `likelyName` knows the usual names of a data directory as those of `location`.
+  const stems = knownVariables.map((each) =>
+    each === 'QUORATE_DATA' ? 'location' : stemOf(each.slice('QUORATE_'.length)),
+  )
+  const stem = likelyName(stemOf(rest!), [...stems, 'data'])
+  return stem === 'data' ? 'QUORATE_DATA' : knownVariables[stems.indexOf(stem!)]
+}
+
+const stemOf = (name: string) => name.replaceAll('_', '').toLowerCase()
