@@ -1,6 +1,6 @@
 # The build context needs server.mjs and the application's package.json and package-lock.json, with quorate as a
 # dependency. If quorate is not installed from a registry, put its tarball there too.
-FROM node:22-slim
+FROM node:26-slim
 ENV NODE_ENV=production
 WORKDIR /app
 COPY package.json package-lock.json *.tgz ./

@@ -1,5 +1,5 @@
 # Three nodes on one host: QUORATE_SECRET=$(openssl rand -base64 32) docker compose up --build
-# Rolling restart:         for each in a b c; do docker compose up --build --no-deps --wait $each; done
+# docs/operations/deployment.md has the loop that deploys a release.
 x-node: &node
   build: .
   image: visits

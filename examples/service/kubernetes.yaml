@@ -32,8 +32,10 @@ spec:
   serviceName: nodes
   replicas: 3
   # The initial members wait for each other, so the first pod would never become ready if they started one by one.
-  # Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  # A rolling update of parallel pods may stop one while another is down. docs/operations/deployment.md has the loop
+  # that replaces them instead.
+  updateStrategy: { type: OnDelete }
   selector: { matchLabels: { app: visits } }
   template:
     metadata: { labels: { app: visits } }

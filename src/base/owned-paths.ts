@@ -81,10 +81,14 @@ export function refuseReservedPath(path: string): void {
 
 const isDatabase = (path: string) => orUndefined(() => existsSync(join(path, 'CURRENT')))
 
+/** Whether a node or a local store has created a database in this directory. */
+export const hasDatabase = (location: string): boolean =>
+  ['log', 'local'].some((name) => isDatabase(join(location, name)))
+
 function isReserved(path: string): boolean {
   const [parent, name] = [dirname(path), basename(path)]
   if (basename(parent) === 'quorate-jobs' && /^(?:node|store)-/.test(name)) return true
-  return storeEntries.includes(name) && ['log', 'local'].some((database) => isDatabase(join(parent, database)))
+  return storeEntries.includes(name) && hasDatabase(parent)
 }
 
 /** A path that cannot be examined is treated as absent. The call that then uses the path reports the cause. */

@@ -6,6 +6,7 @@ import type { Commands } from './command.js'
 import { compile } from './compile.js'
 import { get, put, remove, scan, watch } from './data.js'
 import { indexes } from './indexes.js'
+import { init } from './init.js'
 import { jobs } from './jobs/jobs.js'
 import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
@@ -26,7 +27,7 @@ const groups: Readonly<Record<string, Commands>> = {
   Keys: { get, put, delete: remove, scan, watch, export: exportKeys, import: importKeys, indexes },
   'Locks and queues': { lock, locks, queues, failed, retry },
   MapReduce: { run, jobs, map, reduce },
-  Cluster: { serve, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },
+  Cluster: { serve, init, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },
   'Backup and repair': { backup, restore, verify, 'key-id': keyId, check, salvage, inspect, recover },
   Installation: { compile },
 }

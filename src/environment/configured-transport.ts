@@ -10,7 +10,7 @@ import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
 import type { Node } from '../node/node.js'
-import { openNode } from '../node/open-node.js'
+import { openNodeIn } from '../node/open-node.js'
 import type { ClientOptions, MemberOptions } from '../node/options.js'
 import { transportFromModule } from '../transport/module.js'
 import type { TcpOptions } from '../transport/tcp/options.js'
@@ -54,11 +54,11 @@ export class ConfiguredTransport {
   }
 
   /** Opens a node, whose credentials follow their files until it closes. */
-  async openNode(options: WithoutTransport, tcp: TcpOptions = {}): Promise<Node> {
+  async openNode(options: WithoutTransport, tcp: TcpOptions = {}, environment = process.env): Promise<Node> {
     const source = this.#source
     if (!(source instanceof CredentialReloader)) {
       this.#transport = await createOwn(source, tcp)
-      return openNode({ ...options, transport: this.#transport })
+      return openNodeIn(environment, { ...options, transport: this.#transport })
     }
     const transport = source.createTransport(tcp)
     this.#transport = transport
@@ -66,7 +66,7 @@ export class ConfiguredTransport {
     const closed = new AbortController()
     source.follow(transport, () => !closed.signal.aborted)
     try {
-      const node = await openNode({ ...options, transport })
+      const node = await openNodeIn(environment, { ...options, transport })
       node.addCloser(() => closed.abort())
       return node
     } catch (error) {

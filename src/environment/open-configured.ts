@@ -114,7 +114,7 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
   if (role === 'client')
     return transport.openNode({ ...only(options, Object.keys(nodeShapes.client)), ...clientSettingsOf(read) })
   const { node, tcp } = memberSettingsOf(read, transport.isAuthenticated, options.archive)
-  return transport.openNode({ ...node, ...withoutUndefined(options) }, tcp)
+  return transport.openNode({ ...node, ...withoutUndefined(options) }, tcp, read.environment)
 }
 
 function only<Options extends object>(options: Options, names: readonly string[]): Options {

@@ -4,6 +4,7 @@
  * Invariant: a process that may be meant for a cluster never gets a local store, whose locks would exclude nobody.
  */
 import { InvalidArgumentError } from '../base/errors.js'
+import { isProductionIn } from '../node/open-node.js'
 import { credentialVariables, type ServeOption, serveOptions, variableOf } from './setting-table.js'
 
 export type StoreRole = 'local' | 'member' | 'client'
@@ -42,7 +43,7 @@ export function roleOf(environment: NodeJS.ProcessEnv): StoreRole {
     throw new InvalidArgumentError(
       `${surplus} applies only to a cluster: unset it, or ${stated ? 'unset QUORATE_ROLE=local' : choices}`,
     )
-  if (role === 'local' && stated === undefined && environment.NODE_ENV?.trim().toLowerCase() === 'production')
+  if (role === 'local' && stated === undefined && isProductionIn(environment))
     throw new InvalidArgumentError(
       `No cluster is configured, and NODE_ENV is production: ${choices}, or QUORATE_ROLE=local for a store and locks that no other process shares`,
     )

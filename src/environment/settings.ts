@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
+import { isSameAddress } from '../cluster/bootstrap/advertised-address.js'
 import type { ClientOptions, MemberOptions } from '../node/options.js'
 import { withVariables } from '../objects/s3-settings.js'
 import type { BootstrapOptions, ClusterNode } from '../shard/map/cluster-map.js'
@@ -117,7 +118,10 @@ function seedsOf(read: SettingReader): string[] | undefined {
     .map((seed) => read.toAddress('seeds', seed))
 }
 
-/** A listed node bootstraps, and any other node joins. All nodes can therefore share one environment. */
+/**
+ * A listed node bootstraps, and any other node joins. All nodes can therefore share one environment. A sole initial
+ * member keeps the seeds that name other nodes, because they are its only sign that a cluster exists already.
+ */
 function entryOf(
   read: SettingReader,
   id: string,
@@ -127,7 +131,8 @@ function entryOf(
   const clusterId = read.text('cluster-id')
   const seeds = seedsOf(read)
   if (nodes?.some((node) => node.id === id)) {
-    if (read.isFlag('seeds') && clusterId === undefined)
+    const otherSeeds = nodes.length === 1 ? seeds?.filter((seed) => !isSameAddress(seed, nodes[0]!.address)) : undefined
+    if (read.isFlag('seeds') && clusterId === undefined && !otherSeeds?.length)
       throw new InvalidArgumentError(
         `Expected either ${read.label('bootstrap')} or --seeds, got both: a node either creates a cluster or joins one`,
       )
@@ -137,7 +142,7 @@ function entryOf(
       replicas: read.integer('replicas'),
     }
     return {
-      ...(clusterId !== undefined && withoutUndefined({ clusterId, seeds })),
+      ...withoutUndefined({ clusterId, seeds: clusterId === undefined ? otherSeeds : seeds }),
       bootstrap: {
         nodes,
         ...withoutUndefined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read, archive) }),

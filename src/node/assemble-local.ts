@@ -62,6 +62,7 @@ export function openLocalEngine(
   options: LocalOptions,
   awaitsRestore: boolean,
   onFailure: (error: unknown) => void,
+  beforeCreating?: () => Promise<void>,
 ): Promise<LocalEngine> {
   const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade, diskReserve } = options
   const tuning = withDefaults(defaultTuning, options.tuning)
@@ -74,6 +75,7 @@ export function openLocalEngine(
     runtime,
     shards,
     awaitsRestore,
+    beforeCreating,
     cacheBytes,
     recordCacheBytes,
     historyBytes: options.tuning?.historyBytes,

@@ -3,11 +3,12 @@
 import { checkArchiveOptions } from '../backup/archive/settings.js'
 import { checkRestoreFrom } from '../backup/restore-from.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
+import { checkEntryOptions, checkListed, isAlone, mayCreateCluster } from '../cluster/bootstrap/startup.js'
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { checkAddress, checkZone } from '../shard/map/map-checks.js'
 import { checkCommon, checkDirectoryOptions, checkTasks, isNew } from './check-values.js'
+import { checkInitialized } from './first-start.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
 
@@ -61,5 +62,7 @@ function checkFirstStart({ location, id, clusterId, seeds = [], ...options }: Me
   const listed = bootstrap?.nodes && map
   checkEntryOptions({ location, id, clusterId, bootstrap, seeds }, listed)
   if (listed !== undefined) checkListed(id!, listed)
-  if (bootstrap?.restoreFrom !== undefined && clusterId === undefined) checkRestoreFrom(bootstrap.restoreFrom)
+  if (!mayCreateCluster({ bootstrap, seeds, clusterId })) return
+  if (bootstrap?.restoreFrom !== undefined) checkRestoreFrom(bootstrap.restoreFrom)
+  if (isAlone(bootstrap)) checkInitialized(location, { ...options, location })
 }

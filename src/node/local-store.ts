@@ -22,6 +22,7 @@ import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { ClosedError } from '../base/errors.js'
 import { waitShape } from '../base/options/option-kinds.js'
 import { checkOptions, checkTimeout } from '../base/options/options.js'
+import { hasDatabase } from '../base/owned-paths.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
@@ -34,7 +35,7 @@ import { defaultPrefix } from '../lock/queue-entries.js'
 import { clearEarlierLocks } from '../lock/sole-owner.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
 import type { LocalMonitor } from '../status/monitor.js'
-import { checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
+import { checkEmptyStart, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
 import { assembleLocal, countDowntime, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
@@ -66,7 +67,11 @@ export async function openLocalStore(
     if (store === null) earlyFailure ??= error
     else store.fail(error)
   }
-  const engine = await whenFree(options, () => openLocalEngine(options, isRestoring, onFailure))
+  let checked: Promise<void> | undefined
+  const checkStart = isRestoring ? undefined : () => (checked ??= checkEmptyStart(options.location, options))
+  // A refusal must leave no database behind, which a command such as `get --local` would turn into a store.
+  if (!hasDatabase(options.location)) await checkStart?.()
+  const engine = await whenFree(options, () => openLocalEngine(options, isRestoring, onFailure, checkStart))
   let downtime: DowntimeService | undefined
   try {
     if (!isRestoring) checkNoRestoreAwaited(engine)

@@ -22,6 +22,7 @@ const loadStore = onDemand(() => import('./local-store.js'))
  * @throws RefusedError `FOLDER_IN_USE` if the data directory is already open, or `WRONG_FOLDER` if it belongs to a
  * cluster node or has a different number of shards; `LONG_DOWNTIME` if the store was closed for more than 30 days, in
  * which keys would expire, and `longDowntime` is not set; `NO_DATA` if a restore into the directory has not ended, or
+ * if the directory is empty although `archive` has another store's data (see `quorate init`); or
  * `NOT_EMPTY` if the directory has other data than `restoreFrom` selects.
  * @throws CorruptionError if the data directory is corrupt. `salvageLocal` saves what is still readable.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.

@@ -64,7 +64,8 @@ import { Readiness } from '../status/readiness.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
-import { archivedMember, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
+import { archivedMember, checkEmptyStart, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
+import { admitStartupPlan } from './first-start.js'
 import type { MemberParts } from './health.js'
 import { IdentityGuards } from './identity-guards.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
@@ -211,6 +212,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
   const closers: Closer[] = [() => directory.close()]
   try {
     const plan = await planStartup(directory, settings, ownTimers)
+    await admitStartupPlan(plan, directory, options)
     if (plan.stored === undefined && plan.backupId !== undefined)
       await checkRestoreOfOwnArchive(bootstrap?.restoreFrom, options.archive)
     const { nodeId } = plan
@@ -280,7 +282,9 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
   const initialMembers = bootstrap?.nodes ?? []
   const ownAddress = new OwnAddress(context, initialMembers.find(({ id }) => id === nodeId)?.address, context.isNew)
-  const bootstrapper = new Bootstrapper({ ...settings, ...context, ownAddress })
+  const checkNewCluster =
+    options.archive && ((signal: AbortSignal) => checkEmptyStart(directory.location, options, signal))
+  const bootstrapper = new Bootstrapper({ ...settings, ...context, ownAddress, checkNewCluster })
   const directoryId = () => bootstrapper.identity.directoryId
   const hints = hintsOf({ ...settings, id: nodeId })
   const stopLoops = () => {

@@ -14,6 +14,7 @@ import { systemRuntime } from '../base/runtime.js'
 import { ModuleTransport } from '../transport/module.js'
 import { isPortable, transportsInUse } from '../transport/portable.js'
 import { absoluteSource, withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
+import type { FirstStartOptions } from './first-start.js'
 import { openWithin } from './lifecycle.js'
 import type { Node } from './node.js'
 import { nodeShapes } from './option-shapes.js'
@@ -45,7 +46,8 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @throws RefusedError `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` if the data directory is not
  * this node's to use; `REMOVED` if it belongs to a removed node; `NO_DATA` if it is empty and neither `bootstrap` nor
- * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release, or is running a release that is too old;
+ * `seeds` is set, or if it needs `quorate init` because `NODE_ENV` is `production` or the archive has data;
+ * `WRONG_PROTOCOL` if the cluster needs a later release, or is running a release that is too old;
  * `NOT_EMPTY` if `bootstrap.restoreFrom` is set, but the directory belongs to a cluster that was bootstrapped without
  * it; `ID_IN_USE` if another process runs as this node; `SECOND_CLUSTER` if the node has created a cluster although it
  * is a member of another. The last two can also become the node's `failure` after it has opened. So can `LONG_DOWNTIME`,
@@ -58,15 +60,26 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  */
 export function openNode(rawOptions: NodeOptions): Promise<Node> {
   checkSurplus('openNode', 1, arguments)
-  return detached(() => open(rawOptions)).catch(rethrowToCaller)
+  return openNodeIn(process.env, rawOptions)
 }
 
-async function open(rawOptions: NodeOptions): Promise<Node> {
+/** @internal `openNode` for a caller that may have another environment than the process. */
+export function openNodeIn(environment: NodeJS.ProcessEnv, rawOptions: NodeOptions): Promise<Node> {
+  return detached(() => open(rawOptions, isProductionIn(environment))).catch(rethrowToCaller)
+}
+
+/** @internal */
+export function isProductionIn(environment: NodeJS.ProcessEnv): boolean {
+  return environment.NODE_ENV?.trim().toLowerCase() === 'production'
+}
+
+async function open(rawOptions: NodeOptions, isProduction: boolean): Promise<Node> {
   const { signal, timeoutMs, ...options } =
     rawOptions?.role === 'client'
       ? takeOptions(nodeShapes.client, rawOptions)
       : withAbsoluteBackupPath(withAbsoluteArchive(withAbsoluteLocation(takeOptions(nodeShapes.member, rawOptions))))
-  return openWithin({ signal, timeoutMs, runtime: options.runtime }, () => assemble(options))
+  const settings = options.role === 'client' ? options : ({ ...options, isProduction } satisfies FirstStartOptions)
+  return openWithin({ signal, timeoutMs, runtime: options.runtime }, () => assemble(settings))
 }
 
 async function assemble(options: NodeOptions): Promise<Node> {

@@ -165,6 +165,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * Creates a cluster if the data directory is empty, and has no effect if it has data.
    *
    * - `true`, or options without `nodes`, creates a cluster of this node alone. Other nodes join it through `seeds`.
+   *   If it has `seeds` itself, it joins them instead. With `NODE_ENV=production`, it needs `quorate init` first.
    * - Options with `nodes` create a cluster of all the listed nodes. Pass the same options to each of them until the
    *   cluster has formed.
    * - `restoreFrom` fills the new cluster from a backup before it serves anybody.

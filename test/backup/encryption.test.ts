@@ -144,6 +144,7 @@ describe('the key of a backup', () => {
     expect(await member.cluster.backup(createWriteStream(file))).to.include({ keyId })
     const seeds = member.cluster.nodes().map(({ address }) => address)
     await using client = await openNode({ role: 'client', seeds, transport: tcp() })
+    await site.init()
     await site.write('a', { encryptionKey: key })
     await using local = await openLocal({ location: join(site.directory, 'data') })
     for (const store of [client.cluster, local]) {

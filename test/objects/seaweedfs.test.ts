@@ -6,6 +6,7 @@ import { buffer } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { inspect } from 'node:util'
 import { expect } from 'chai'
+import { createInitFile } from '../../src/engine/storage/directory/init-file.js'
 import { openLocal, openNode } from '../../src/index.js'
 import { partBytes, S3File, S3Store } from '../../src/objects/s3.js'
 import { tcp } from '../../src/transport/tcp.js'
@@ -95,6 +96,8 @@ describe('SeaweedFS', () => {
         transport: tcp({ listen: '127.0.0.1:0' }),
         thread: true,
       })
+      // The wrong key cannot list the archive either.
+      await createInitFile(join(directory, 'a'))
       await using node = await openNode({ ...base('a'), bootstrap: true, archive: { to, s3, encryptionKey } })
       await node.kv.put('a', '1')
       await until(() => /SignatureDoesNotMatch/.test(`${statusOf(node).error}`))

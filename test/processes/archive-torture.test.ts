@@ -5,6 +5,7 @@ import { createWriteStream, mkdirSync, readdirSync, readFileSync, renameSync, rm
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
+import { createInitFile } from '../../src/engine/storage/directory/init-file.js'
 import { openLocal, type RestoreSource, verifyArchive } from '../../src/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { expectFailure, scenario, withRestored } from '../backup/archive/support.js'
@@ -104,6 +105,7 @@ const faults: Record<string, (campaign: Campaign) => Promise<void>> = {
     const { from } = campaign
     const known = readdirSync(from)
     await campaign.loseVolume()
+    await createInitFile(join(campaign.directory, 'data'))
     await campaign.start()
     await campaign.send('count')
     await campaign.send('archive')

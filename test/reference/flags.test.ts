@@ -71,6 +71,7 @@ const cases: readonly Case[] = [
   [`safe-to-stop b --wait --json ${cluster}`, /"isSafe":true/],
   [`undrain b ${cluster}`, /\bb\b/],
   [`remove-node b --force ${cluster}`, /\bb\b/],
+  ['init NEW', /may now start/],
   ['inspect stopped --json', /"stopped"/],
   [`recover stopped --to NEW --temporary NEW ${timeout}`, / entries/],
   ['recover stopped --yes --accept-lost-groups --json', /^\{/],

@@ -33,11 +33,13 @@
  * 6. Only the first member computes the protocol version, and the others adopt it. Each might compute another one,
  *    because a waiting node can be restarted with another release.
  * 7. The response of a peer whose protocol version is too old counts as none, so no decision is made with that peer.
+ * 8. A new cluster is decided only after every member's `checkNewCluster` has passed. A member runs it only when all
+ *    others have turned out to be waiting too, so it never holds up a node that rejoins its cluster.
  */
 
 import { createHash } from 'node:crypto'
 import { Reader } from '../../base/codec.js'
-import { CorruptionError, QuorateError } from '../../base/errors.js'
+import { CorruptionError, messageOf, QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkPeerVersion, protocol } from '../../base/protocol.js'
 import { backoff, jitter } from '../../base/retry.js'
@@ -67,6 +69,7 @@ const maxAddresses = 4
 const maxPollIntervalMs = 100
 /** The delay after a response with new information, because the next response may have more. */
 const minPollIntervalMs = 5
+const newClusterRetryMs = 2000
 const noResponse = 'it does not respond'
 /**
  * This many requests may time out while a refused connection waits to be dialled again, without replacing the reported
@@ -107,6 +110,10 @@ export interface BootstrapProtocolOptions {
   /** The seeds that this node received instead of the list when it was restarted. */
   readonly seeds?: readonly Address[]
   readonly signal: AbortSignal
+  /** Rejects for as long as this node objects to a new cluster. */
+  readonly checkNewCluster?: ((signal: AbortSignal) => Promise<void>) | undefined
+  /** Called when that objection is new or has changed. */
+  readonly onObjection?: (error: unknown) => void
   /** Called when a peer refuses, because it has a different list or a different secret, or if it is too old. */
   readonly onRefused: (from: Address, error: QuorateError) => void
 }
@@ -152,12 +159,15 @@ export class BootstrapProtocol {
   readonly #reachedAt = new Set<Address>()
   #outcome: BootstrapOutcome | null = null
   #firstDirectoryId: number
+  #isChecked: boolean
+  #objection: string | null = null
 
   constructor(options: BootstrapProtocolOptions) {
     const { initialMembers, nodeId, directoryId } = options
     this.#options = options
     this.#isFirst = initialMembers[0]!.id === nodeId
     this.#firstDirectoryId = this.#isFirst ? directoryId : 0
+    this.#isChecked = options.checkNewCluster === undefined
     this.#peers = initialMembers
       .filter(({ id }) => id !== nodeId)
       .map(({ id, address }) => ({
@@ -173,11 +183,17 @@ export class BootstrapProtocol {
   }
 
   /**
-   * The first member's directory id as reported to peers, or 0 until this node and all peers have bound each other.
-   * The first member decides only after this report, so a member that fails after the decision blocks no other.
+   * The first member's directory id as reported to peers, or 0 until this node and all peers have bound each other, and
+   * this node has no objection. The first member decides only after this report, so a member that fails after the
+   * decision blocks no other.
    */
   get firstDirectoryId(): number {
-    return this.#hasAllBindings ? this.#firstDirectoryId : 0
+    return this.#hasAllBindings && !this.#needsCheck ? this.#firstDirectoryId : 0
+  }
+
+  /** A cluster with an active member is not new (invariant 8). */
+  get #needsCheck(): boolean {
+    return !this.#isChecked && this.#peers.every(({ agreement }) => agreement?.kind !== 'active')
   }
 
   /** Whether this node and each of its peers have bound each other (invariant 1). */
@@ -203,9 +219,12 @@ export class BootstrapProtocol {
     return this.#reachedAt
   }
 
-  /** The peers that hold up the bootstrap, as far as this node knows. */
+  /** The members that hold up the bootstrap, as far as this node knows. */
   get awaited(): AwaitedFounder[] {
     if (this.#outcome !== null) return []
+    const { initialMembers, nodeId } = this.#options
+    if (this.#objection !== null)
+      return [{ id: nodeId, address: initialMembers.find(({ id }) => id === nodeId)!.address, reason: this.#objection }]
     const withProblem = this.#peers.filter(({ problem }) => problem !== null)
     const list =
       withProblem.length > 0 ? withProblem : this.#peers.filter(({ agreement }) => agreement?.kind !== 'active')
@@ -224,7 +243,8 @@ export class BootstrapProtocol {
     signal.addEventListener('abort', stop, { once: true })
     try {
       this.#decide()
-      await Promise.all([...this.#peers.map((peer) => this.#poll(peer)), ...seeds.map((seed) => this.#pollSeed(seed))])
+      const polls = [...this.#peers.map((peer) => this.#poll(peer)), ...seeds.map((seed) => this.#pollSeed(seed))]
+      await Promise.all(this.#isChecked ? polls : [...polls, this.#pollCheck()])
       signal.throwIfAborted()
       return this.#outcome!
     } finally {
@@ -278,6 +298,27 @@ export class BootstrapProtocol {
       if (map !== null && decodeClusterMap(map).nodes.every(({ id }) => id !== nodeId))
         this.#end({ kind: 'known', map: Buffer.from(map) })
       if (!signal.aborted) await pause(runtime, maxPollIntervalMs)
+    }
+  }
+
+  /** Repeats `checkNewCluster` until it passes, so that an operator can lift the objection while the node runs. */
+  async #pollCheck(): Promise<void> {
+    const { runtime, checkNewCluster, onObjection } = this.#options
+    const { signal } = this.#done
+    while (!signal.aborted) {
+      if (this.#hasAllBindings && this.#needsCheck) {
+        try {
+          await checkNewCluster!(signal)
+          this.#isChecked = true
+          this.#objection = null
+          return this.#decide()
+        } catch (error) {
+          if (signal.aborted) return
+          if (this.#objection !== messageOf(error)) onObjection?.(error)
+          this.#objection = messageOf(error)
+        }
+      }
+      await pause(runtime, this.#objection === null ? maxPollIntervalMs : newClusterRetryMs, signal).catch(() => {})
     }
   }
 
@@ -340,7 +381,7 @@ export class BootstrapProtocol {
       )
         return this.#end({ kind: 'other-list', record: agreement.bootstrapRecord })
     }
-    if (!this.#hasAllBindings) return
+    if (!this.#hasAllBindings || this.#needsCheck) return
     const clusterId = this.#isFirst ? this.#ownDecision(listId, directoryId) : this.#learnedDecision(listId)
     if (clusterId === null) return
     const protocolVersion = this.#decidedVersion(clusterId) ?? this.#commonVersion()

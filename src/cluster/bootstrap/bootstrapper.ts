@@ -6,6 +6,8 @@
  * Invariant: no bootstrap request is answered while this node's own state is being made durable.
  */
 
+import { messageOf } from '../../base/errors.js'
+import { failureFields } from '../../base/notice-fields.js'
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
@@ -21,13 +23,15 @@ import { restoreListId, withRestore } from './initial-restore.js'
 import { checkRunningCluster } from './older-members.js'
 import type { OwnAddress } from './own-address.js'
 import { checkExpectedCluster } from './seeds.js'
-import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
+import { checkIdNotInUse, initialReplicas, prefersSeeds, type StartupSettings } from './startup.js'
 
 export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'> {
   readonly ownAddress: OwnAddress
   /** The identity that the data directory holds at startup. */
   readonly identity: Identity
   readonly onRefused: (refusal: Refusal) => void
+  /** Rejects for as long as this node objects to a new, empty cluster. */
+  readonly checkNewCluster?: ((signal: AbortSignal) => Promise<void>) | undefined
 }
 
 export interface BootstrapResult {
@@ -150,7 +154,7 @@ export class Bootstrapper {
     signal: AbortSignal,
     onDone: (result: BootstrapResult) => void,
   ): Promise<void> {
-    const { runtime, directory, messenger, engine, router, timers, ownAddress, bootstrap, seeds, onRefused } =
+    const { runtime, directory, messenger, engine, router, timers, ownAddress, seeds, onRefused, onNotice } =
       this.#options
     const { nodeId } = this.#identity
     const protocol = new BootstrapProtocol({
@@ -162,8 +166,11 @@ export class Bootstrapper {
       bindings: this.#bindings,
       backupId: router.map.restore?.backupId,
       initialMembers: router.map.nodes,
-      seeds: bootstrap === undefined ? seeds : [],
+      seeds: prefersSeeds(this.#options) ? seeds : [],
       signal,
+      checkNewCluster: router.map.restore === undefined ? this.#options.checkNewCluster : undefined,
+      onObjection: (error) =>
+        onNotice('warn', `the cluster is not created: ${messageOf(error)}`, failureFields('ARCHIVE_FAILED', error)),
       onRefused: (from, error) => onRefused({ kind: 'refused-by-peer', from, detail: error.message }),
     })
     this.#pending = { listId, directoryId, protocol }

@@ -6,13 +6,14 @@
  * | has data | any | the node rejoins with the stored identity, and puts a changed address into the map |
  * | has data, bootstrap unfinished | `bootstrap` with a list | it continues the bootstrap with this list, whatever the previous list was |
  * | has data, bootstrap unfinished | only `seeds` | it continues the bootstrap, but joins the seeds' cluster if that does not know it |
- * | empty | `bootstrap` without a list, or listing only this node | it creates a cluster |
+ * | empty | `bootstrap` without a list, or listing only this node | it creates a cluster, or with `seeds` joins theirs |
  * | empty | `bootstrap` with a list | it bootstraps with the listed nodes, or joins as a new node if one of them knows an earlier directory of it |
  * | empty | `seeds` | it joins the cluster of the first seed that responds |
  * | empty | `clusterId` | it joins that cluster, through `seeds` or the other listed nodes |
  *
  * Invariants:
- * 1. Only `bootstrap` without `clusterId` creates a cluster. A timeout never does.
+ * 1. Only `bootstrap` without `clusterId` creates a cluster, and a node with `seeds` never does so alone. A timeout
+ *    never does.
  * 2. A node that lost its data directory never resumes its old identity: its replicas are new incarnations (hazards p5,
  *    D5.45).
  * 3. The backup of `restoreFrom` is verified before the directory gets an identity.
@@ -21,7 +22,7 @@
 
 import { identifyBackup } from '../../backup/restore.js'
 import { checkSameRestore, encodeSetting, noSetting } from '../../backup/restore-from.js'
-import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
+import { CorruptionError, InvalidArgumentError, RefusedError, UnavailableError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
 import { checkMemberVersion, protocol } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -75,6 +76,8 @@ export interface StartupPlan {
   readonly stored: StartupState | undefined
   /** The map that the bootstrap list describes; undefined without a list, or once the cluster is bootstrapped. */
   readonly listed: ClusterMap | undefined
+  /** Whether the node is about to create a cluster of itself alone. */
+  readonly createsAlone: boolean
   /** The id of the backup in `restoreFrom`; undefined without that option, or once the cluster is bootstrapped. */
   readonly backupId: string | undefined
   /** The restore setting that the directory must record; undefined if nothing changes. */
@@ -102,7 +105,7 @@ export async function planStartup(
     await checkNotRemoved(directory, stored)
   }
   // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
-  const listApplies = stored === undefined ? clusterId === undefined : isBootstrapping
+  const listApplies = stored === undefined ? mayCreateCluster(settings) : isBootstrapping && !prefersSeeds(settings)
   const listed =
     listApplies && bootstrap?.nodes !== undefined
       ? makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes }, timers)
@@ -122,7 +125,24 @@ export async function planStartup(
     stored === undefined
       ? listed === undefined || listed.nodes.length === 1
       : !isBootstrapping && isOutdated(stored.map)
-  return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, restoreSetting, needsNetwork }
+  const createsAlone = listApplies && isAlone(bootstrap) && (stored === undefined || listed !== undefined)
+  const restoring = listed && withRestore(listed, backupId)
+  return { nodeId, stored, listed: restoring, createsAlone, backupId, restoreSetting, needsNetwork }
+}
+
+/** Whether `bootstrap` describes a cluster of one node. */
+export function isAlone(bootstrap: BootstrapOptions | undefined): boolean {
+  return bootstrap !== undefined && (bootstrap.nodes?.length ?? 1) === 1
+}
+
+/** Seeds show that there are other members, and a sole initial member has nobody else who could tell it so. */
+export function prefersSeeds({ bootstrap, seeds }: Pick<StartupSettings, 'bootstrap' | 'seeds'>): boolean {
+  return bootstrap === undefined || (isAlone(bootstrap) && seeds.length > 0)
+}
+
+/** Whether the options let a node with an empty directory take part in creating a cluster. */
+export function mayCreateCluster(settings: Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'>): boolean {
+  return settings.clusterId === undefined && !prefersSeeds(settings)
 }
 
 /** Resolves to the setting that a directory with data must record. */
@@ -148,8 +168,7 @@ export async function applyStartupPlan(
   const { bootstrap, runtime } = settings
   if (restoreSetting !== undefined) await directory.storeRecord(restoreSettingKey, restoreSetting)
   if (stored === undefined) {
-    if (bootstrap === undefined || settings.clusterId !== undefined)
-      return initializeForJoin(directory, messenger, nodeId, settings)
+    if (!mayCreateCluster(settings)) return initializeForJoin(directory, messenger, nodeId, settings)
     const map =
       listed ??
       withRestore(
@@ -213,7 +232,7 @@ export function checkEntryOptions(settings: EntrySettings, listed: ClusterMap | 
       'NO_DATA',
       `${location} holds no data: pass \`bootstrap\` to create a cluster, or \`seeds\` to join one`,
     )
-  if (bootstrap !== undefined && seeds.length > 0 && clusterId === undefined)
+  if (mayCreateCluster(settings) && seeds.length > 0)
     throw new InvalidArgumentError(
       'Expected either `bootstrap` or `seeds` for an empty data directory, got both: a node either creates a cluster or joins one',
     )
@@ -288,9 +307,15 @@ async function initializeForJoin(
   const seeds = hintsOf(settings).filter((seed) => !isSameAddress(seed, messenger.address))
   if (seeds.length === 0)
     throw new InvalidArgumentError(
-      `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, use \`bootstrap\``,
+      `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, pass \`bootstrap\` without \`seeds\``,
     )
-  const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, settings.clusterId)
+  const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, settings.clusterId).catch((error) => {
+    if (!(error instanceof UnavailableError && isAlone(settings.bootstrap)) || settings.clusterId !== undefined)
+      throw error
+    const hint =
+      'A node with `seeds` never creates a cluster alone. Start the other members, or remove `seeds` for the first start of a new cluster'
+    throw new UnavailableError(`${error.message}. ${hint}`, error.code, { cause: error.cause })
+  })
   checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
   messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
   await checkIdNotInUse(map, messenger)

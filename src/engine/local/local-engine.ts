@@ -22,6 +22,7 @@ import type { DiskReserve } from '../service/space-monitor.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
 import { identityKey, localVersion } from '../storage/directory/format-version.js'
+import { removeInitFile } from '../storage/directory/init-file.js'
 import { migrateState } from '../storage/directory/migrate-state.js'
 import { directoryKinds } from '../storage/directory/upgrade.js'
 import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'
@@ -63,6 +64,8 @@ export interface LocalEngineOptions {
   readonly shards: number | undefined
   /** Marks a new directory as one that a restore must fill. */
   readonly awaitsRestore?: boolean
+  /** Runs before the directory gets an identity, and rejects to refuse that. */
+  readonly beforeCreating?: (() => Promise<void>) | undefined
   readonly diskReserve?: boolean | DiskReserve | undefined
   readonly cacheBytes: number
   readonly recordCacheBytes: number
@@ -212,6 +215,7 @@ export class LocalEngine implements ReplicaSource {
     await this.#chain.verify()
     if (found === undefined && this.#store.appliedIndex > 0)
       throw new CorruptionError(`${location} has lost its identity record, but contains data`)
+    if (found === undefined) await this.#options.beforeCreating?.()
     this.#identity = found ?? {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
@@ -221,6 +225,7 @@ export class LocalEngine implements ReplicaSource {
       await this.#storeIdentity().catch((error: unknown) => {
         throw storageFailure(location, error)
       })
+    await removeInitFile(location)
     this.#loadMetadata()
   }
 

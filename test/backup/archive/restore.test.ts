@@ -64,6 +64,7 @@ describe('a restore from an archive', () => {
       const usersOf = (kv: Store) => kv.view<{ city: string }>('users/').withIndex('city', ({ city }) => city)
       let isHeld = origin === 'base copy'
       site.intercept = () => until(() => !isHeld)
+      await site.init()
       await using store = await site.open()
       if (!isHeld) await nextPoint(store)
       await store.kv.put('session', 'x', { ttlMs: 600_000 })
@@ -86,6 +87,7 @@ describe('a restore from an archive', () => {
 
   scenario('fills an empty store that archives to the same destination, whose archive then follows', async (site) => {
     const { content, at } = await site.write('a')
+    await site.init('new')
     await using store = await site.open({}, 'new')
     await until(() => store.archive!.lastPointAtMs !== null)
     expect(await store.restore(site.to)).to.include({ pointAtMs: at, entries: 1 })
@@ -116,6 +118,7 @@ describe('a restore from an archive', () => {
     await using production = await site.open()
     await until(() => production.archive!.lastPointAtMs! > at)
     const { clusterId } = await verifyBackup(site.to)
+    await site.init('rehearsal')
     await site.write('rehearsed', {}, 'rehearsal')
     await expectFailure(verifyBackup(site.to), 'AMBIGUOUS_ARCHIVE', new RegExp(clusterId))
     expect(await restoredContent({ from: site.to, cluster: clusterId })).to.deep.equal(content)
@@ -126,6 +129,7 @@ describe('a restore from an archive', () => {
   scenario('does not take a rehearsal for a time that production has pruned', async (site) => {
     await using production = await site.open({ retentionMs: 1000 })
     await nextPoint(production)
+    await site.init('rehearsal')
     const { at } = await site.write('rehearsed', {}, 'rehearsal')
     const isPruned = async () => (await verifyArchive(site.to)).some(({ periods }) => (periods[0]?.fromMs ?? 0) > at)
     await until(() => nextPoint(production).then(isPruned))

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { StoreSource } from '../../../src/backup/archive/store-source.js'
+import { createInitFile } from '../../../src/engine/storage/directory/init-file.js'
 import {
   type ArchiveOptions,
   type KV,
@@ -82,6 +83,11 @@ export class ArchiveSite {
             return original.apply(this, args)
           },
       )
+  }
+
+  /** Lets a store start empty beside the timelines of others. */
+  init(name = 'data'): Promise<void> {
+    return createInitFile(join(this.directory, name))
   }
 
   open(archive: Partial<ArchiveOptions> = {}, name = 'data'): Promise<LocalStore> {

@@ -76,6 +76,7 @@ describe('the timelines of an archive', () => {
 
   scenario('are listed, and not chosen from, after a store has started empty on a lost volume', async (site) => {
     const real = await run(site, 'order')
+    await site.init('empty')
     const accident = await run(site, 'started', { name: 'empty' })
     await expectFailure(
       verifyBackup(site.to),
@@ -100,6 +101,7 @@ describe('the timelines of an archive', () => {
 
   scenario('are deleted by a successor whose own points span the retention, oldest first', async (site) => {
     const unrelated = await run(site, 'x', { name: 'unrelated', days: -99 })
+    await site.init('first')
     const first = await run(site, 'a', { name: 'first', days: -90 })
     const deploy = (name: string, days: number, cluster: string, more?: Run) =>
       run(site, name, { name, days, restoreFrom: { from: site.to, cluster }, ...more })

@@ -170,6 +170,7 @@ describe('the archive of a local store', () => {
   scenario('deletes what has expired, and neither foreign files nor another cluster', async (site) => {
     await site.write('other', {}, 'other')
     const kept = site.files()
+    await site.init()
     const { at } = await site.write('first')
     const cluster = (await verifyArchive(site.to))[1]!.clusterId
     const oldest = site.files().find((file) => !kept.includes(file))!

@@ -95,6 +95,11 @@ pods() { kubectl get pods --output "jsonpath={.items[*].$1}"; }
 volume() { kubectl get pvc data-visits-1 --output 'jsonpath={.spec.volumeName}'; }
 cluster_status() { kubectl exec visits-0 -- npx quorate status --seeds visits-0.nodes:7000; }
 
+has_observed_change() {
+  local generations=($(kubectl get statefulset/visits --output 'jsonpath={.metadata.generation} {.status.observedGeneration}'))
+  [ "${generations[0]}" = "${generations[1]}" ]
+}
+
 # Waits until this many pods are ready, and their cluster has no problems.
 wait_for_pods() {
   wait_until prints "^(true ?){$1}$" pods 'status.containerStatuses[0].ready'
@@ -111,8 +116,13 @@ run_block() {
   case $(cat "$1") in
     *'set image'*)
       before=$(pods metadata.uid)
+      # A new image alone must stop no pod. The block's own first line then changes nothing.
+      eval "$(head -n 1 "$1")"
+      wait_until has_observed_change
+      expect_equal "$(pods metadata.uid) $(pods metadata.deletionTimestamp)" "$before "
       source "$1"
       wait_for_pods 3
+      expect_equal "$(pods 'spec.containers[0].image')" 'visits:2 visits:2 visits:2'
       expect_all_replaced "$before" "$(pods metadata.uid)"
       ;;
     *'delete pvc'*)

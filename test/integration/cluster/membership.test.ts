@@ -281,7 +281,8 @@ describe('cluster membership', () => {
       expect(await failure(site.open('b')))
         .to.be.instanceOf(RefusedError)
         .and.include({ code: 'NO_DATA' })
-      expect(await failure(site.open('b', { bootstrap: true, seeds }))).to.include({ code: 'INVALID_ARGUMENT' })
+      const listed = await site.founders('a', 'b')
+      expect(await failure(site.open('b', { ...listed, seeds }))).to.include({ code: 'INVALID_ARGUMENT' })
       expect(await failure(site.open('b', { seeds: ['127.0.0.1:1'], openTimeoutMs: 300 }))).to.be.instanceOf(
         UnavailableError,
       )

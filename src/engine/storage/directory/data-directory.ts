@@ -49,6 +49,7 @@ import {
   readPendingAdmission,
   readReplicas,
 } from './identity.js'
+import { hasInitFile, removeInitFile } from './init-file.js'
 import { type LoneStart, putLoneStart, readLoneStart } from './lone-start.js'
 import { migrateState, migrationWriteBufferBytes } from './migrate-state.js'
 import { openRaftLog } from './raft-log.js'
@@ -287,6 +288,7 @@ export class DataDirectory {
     const stateBatch = this.#batch(this.state)
     putIdentity(stateBatch, identity)
     await this.#write(stateBatch)
+    if (admission?.kind !== 'founding' && hasInitFile(this.location)) await removeInitFile(this.location)
   }
 
   /** Returns what the node is still waiting for, or undefined if it has been admitted. */

@@ -20,7 +20,7 @@ import { identityKey, nodeVersion, nodeVersions, unknownFormatError } from './fo
 
 export const storedMapKey = Buffer.from([0x00, 0x01])
 const replicaPrefix = [0x00, 0x02]
-const admissionKey = Buffer.from([0x00, 0x03])
+export const admissionKey = Buffer.from([0x00, 0x03])
 const bindingPrefix = [0x00, 0x04]
 const replicaVersion = 1
 
@@ -109,7 +109,10 @@ export interface PendingAdmission {
 /** Returns undefined if the node is, or once was, in the cluster map. */
 export function readPendingAdmission(log: Database): PendingAdmission | undefined {
   const bytes = log.getSync(admissionKey)
-  if (bytes === undefined) return undefined
+  return bytes && decodePendingAdmission(bytes)
+}
+
+export function decodePendingAdmission(bytes: Uint8Array): PendingAdmission {
   const reader = new Reader(bytes)
   const admission: PendingAdmission = {
     kind: reader.u8() === 1 ? 'founding' : 'joining',

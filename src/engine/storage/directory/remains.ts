@@ -1,4 +1,4 @@
-/** Reads what a node still knows about itself and its cluster from a data directory whose databases do not open. */
+/** Reads what a node knows about itself and its cluster from a data directory whose databases cannot be opened. */
 import { join } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import type { Runtime } from '../../../base/runtime.js'
@@ -9,7 +9,7 @@ import { areaPrefix } from '../state/state-area.js'
 import { valuePrefix } from '../state/state-layout.js'
 import { checksumBytes } from '../state/stored-record.js'
 import { identityKey } from './format-version.js'
-import { decodeIdentity, type Identity, storedMapKey } from './identity.js'
+import { admissionKey, decodeIdentity, decodePendingAdmission, type Identity, storedMapKey } from './identity.js'
 
 /** Any part may be missing or outdated. */
 export interface Remains {
@@ -33,6 +33,16 @@ export async function readRemains(
   const [ofLog, ofState] = [logIdentity, stateIdentity].map((bytes) => bytes && decodeIdentity(bytes))
   const records = values.flatMap((stored) => (stored === undefined ? [] : [stored.subarray(0, -checksumBytes)]))
   return { identity: ofLog ?? ofState, map, records }
+}
+
+/** Whether the directory, which may be in use, is seen to hold a local store, or a node that is past its bootstrap. */
+export async function holdsStore(runtime: Runtime, location: string): Promise<boolean> {
+  for (const database of ['log', 'local']) {
+    const [identity, admission] = await salvageKeys(runtime, join(location, database), [identityKey, admissionKey])
+    if (identity === undefined) continue
+    return database === 'local' || admission === undefined || decodePendingAdmission(admission).kind !== 'founding'
+  }
+  return false
 }
 
 /** Trusts only the bytes that match LevelDB's checksums, so that a value was certainly written under its key. */
