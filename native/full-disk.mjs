@@ -1,6 +1,6 @@
 /**
- * The changes that let LevelDB continue after a full disk. They are applied after those of `changes.mjs`, and under the
- * same rules. The stock binary refuses all writes from the first such error until it is opened again.
+ * The changes that let LevelDB continue after a full disk or an exceeded quota. They are applied after those of
+ * `changes.mjs`, and under the same rules. The stock binary refuses all writes from such an error until it is reopened.
  *
  * Invariant: an error is forgiven only if it cannot have touched a file that the database depends on. It comes either
  * from reserving space, or from a new table, which is then deleted. A failed sync of a log or MANIFEST stays final.
@@ -32,7 +32,7 @@ export const fullDiskChanges = [
     do {
       error = fallocate(fd, FALLOC_FL_KEEP_SIZE, written_, bytes) == 0 ? 0 : errno;
     } while (error == EINTR);
-    if (error != ENOSPC) {
+    if (error != ENOSPC && error != EDQUOT) {
       reserved_ = written_ + bytes;
       return Status::OK();
     }
@@ -62,7 +62,8 @@ export const fullDiskChanges = [
     database,
     'const int kNumNonTableCacheFiles',
     `static bool IsOutOfSpace(const Status& s, const char* context) {
-  return s.IsIOError() && s.ToString().find(std::string(context) + ": " + strerror(ENOSPC)) != std::string::npos;
+  const auto names = [&](int error) { return s.ToString().contains(std::string(context) + ": " + strerror(error)); };
+  return s.IsIOError() && (names(ENOSPC) || names(EDQUOT));
 }
 
 static bool HasRoom(const std::string& directory, const Compaction* c) {
@@ -155,5 +156,44 @@ static bool HasRoom(const std::string& directory, const Compaction* c) {
     database,
     '        versions_->ReuseFileNumber(new_log_number);\n',
     '        if (IsOutOfSpace(s, ".log")) s = Status::OK();\n',
+  ),
+  // btrfs counts the blocks of a deleted file as free only after its next commit, and Node.js has no call that forces one.
+  before(
+    'binding.cc',
+    '  NAPI_EXPORT_FUNCTION(db_init);\n',
+    '#ifdef OS_LINUX\n  NAPI_EXPORT_FUNCTION(sync_file_system);\n#endif\n',
+  ),
+  before(
+    'binding.cc',
+    'NAPI_INIT() {\n',
+    `#ifdef OS_LINUX
+#include <errno.h>
+#include <fcntl.h>
+#include <unistd.h>
+
+struct SyncWorker final : public BaseWorker {
+  SyncWorker(napi_env env, const char* directory, napi_deferred deferred)
+    : BaseWorker(env, NULL, deferred, "classic_level.sync_file_system"), directory_(directory) {}
+
+  void DoExecute() override {
+    const int fd = open(directory_.c_str(), O_RDONLY | O_CLOEXEC);
+    if (fd < 0 || syncfs(fd) != 0) SetStatus(leveldb::Status::IOError(directory_, strerror(errno)));
+    if (fd >= 0) close(fd);
+  }
+
+  const std::string directory_;
+};
+
+NAPI_METHOD(sync_file_system) {
+  NAPI_ARGV(1);
+  NAPI_ARGV_UTF8_NEW(directory, 0);
+  NAPI_PROMISE();
+  (new SyncWorker(env, directory, deferred))->Queue(env);
+  delete[] directory;
+  return promise;
+}
+#endif
+
+`,
   ),
 ]

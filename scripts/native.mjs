@@ -1,7 +1,7 @@
 /**
  * Compiles quorate's build of LevelDB (native/compile.mjs) for a checkout or a package.
  *
- *     node scripts/native.mjs            for this machine. Without a compiler it only warns, and the stock binary serves.
+ *     node scripts/native.mjs            for this machine. Without a compiler it only warns, because clients need no LevelDB.
  *     node scripts/native.mjs --pack     for all shipped platforms if zig is installed, and otherwise as above
  *     node scripts/native.mjs --publish  for all shipped platforms, or fails
  */
@@ -23,5 +23,8 @@ if (mode === '--publish' || (mode === '--pack' && spawnSync('zig', ['version']).
 else
   await compile().then(
     (binary) => mode === '--pack' && warnOfHostBinary(binary),
-    (error) => console.error(`quorate will use the stock LevelDB, which verifies no checksums. ${error.message}`),
+    (error) =>
+      console.error(
+        `Members and local stores will open only with QUORATE_LEVELDB=stock, or after "npx quorate compile". ${error.message}`,
+      ),
   )

@@ -17,7 +17,7 @@ export function describeSpace({ state, reserveBytes, warningBytes, resumeBytes }
   if (state === 'ok') return 'the disk has enough free space again'
   return state === 'low'
     ? `disk space is low: it has fallen below ${mebibytes(warningBytes)}, of which ${mebibytes(reserveBytes)} are reserved; delete data or enlarge the volume`
-    : `disk space has fallen below the reserve of ${mebibytes(reserveBytes)}; delete data or enlarge the volume until more than ${mebibytes(resumeBytes)} are free`
+    : `disk space has fallen below the reserve of ${mebibytes(reserveBytes)}, or a quota is used up; delete data or enlarge the volume until more than ${mebibytes(resumeBytes)} are free`
 }
 
 const mebibytes = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MiB`

@@ -60,6 +60,7 @@ export class ClusterSpace implements GroupSpace {
     }
     this.#monitor =
       volume && new SpaceMonitor({ runtime, volume, diskReserve, onChange, onMeasured: () => this.#report() })
+    options.host.freeBytesOn = (node) => this.#headroomOfNode(node).freeBytes
     messenger.handle(reportMethod, ({ nodeId }, request) => {
       this.#receive(nodeId, new Reader(request))
       return new Uint8Array(0)
@@ -99,12 +100,16 @@ export class ClusterSpace implements GroupSpace {
 
   explain(group: number): string {
     const full = this.#options.router.membersOf(group).filter((node) => this.isFull(node))
-    return `The write was refused, because disk space is below the reserve on ${full.join(', ') || 'members'} (group ${group}): delete data, or enlarge the volumes`
+    return `The write was refused, because disk space is below the reserve on ${full.join(', ') || 'members'} (group ${group}): delete data, or enlarge the volumes or quotas`
   }
 
   #headroomOfNode(node: NodeId): Headroom {
-    const { nodeId, runtime } = this.#options
-    if (node === nodeId) return this.#monitor?.headroom() ?? unlimited
+    const { nodeId, runtime, host } = this.#options
+    if (node === nodeId) {
+      const own = this.#monitor?.headroom() ?? unlimited
+      // What a member has left while its writes wait is of no use to its groups.
+      return own.bytes === 0 && host.awaitsSpace ? { ...own, freeBytes: 0 } : own
+    }
     const report = this.#reports.get(node)
     return report !== undefined && runtime.nowMs() - report.atMs < reportTtlMs ? report : unlimited
   }

@@ -18,12 +18,12 @@ import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { explainViolation, InvariantError } from '../raft/invariant.js'
-import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
+import type { AppendRequest, Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { LargeWrites } from './large-writes.js'
 import { LogActivity } from './log-activity.js'
 import { LogGate } from './log-gate.js'
-import { NextWrite } from './next-write.js'
+import { bytesOf, NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
 import type { BundleStamps } from './old-copies/stamps.js'
 import { RaftMessenger } from './raft-messenger.js'
@@ -53,6 +53,8 @@ export interface HostOptions {
 const applySliceMs = 4
 /** The interval at which the logs are fitted to the free space and to their states. */
 const trimIntervalMs = 1000
+/** A leader without disk space keeps at most this much in memory that its followers have stored. */
+const maxUnwrittenBytes = 16 * 1024 * 1024
 
 /** A replica with its held messages and the status that was last reported for it. */
 interface HostedReplica {
@@ -93,6 +95,8 @@ export class Host implements ReplicaHost {
   /** How long the log writes took to become durable. */
   readonly logWriteDurations = new Histogram()
   readonly largeWrites = new LargeWrites()
+  /** Returns the free disk space that another node has reported. The cluster layer replaces it. */
+  freeBytesOn: (node: NodeId) => number = () => Number.POSITIVE_INFINITY
 
   constructor(options: HostOptions) {
     this.#options = options
@@ -150,6 +154,19 @@ export class Host implements ReplicaHost {
     return this.#space?.isOutOfSpace ?? false
   }
 
+  /** Unlike `isOutOfSpace`, this is false if only a Raft snapshot does not fit. */
+  get awaitsSpace(): boolean {
+    return (
+      this.#space !== undefined &&
+      (this.#space.hasWaitingWrites || (this.#gate!.isRefusing && !this.#nextWrite.isEmpty))
+    )
+  }
+
+  /** Whether a node's disk is too full to count on it in an election, so that this one should go on leading. */
+  isTooFull(node: NodeId): boolean {
+    return this.freeBytesOn(node) < (this.#space?.floorBytes ?? 0) && this.#nextWrite.bytes < maxUnwrittenBytes
+  }
+
   get isSpaceLow(): boolean {
     return this.#space?.volume.isBelowReserve ?? false
   }
@@ -195,12 +212,17 @@ export class Host implements ReplicaHost {
   }
 
   #deliver(replica: Replica, message: Message, nowMs: number): void {
-    if (message.type === 'append-request' && this.#gate?.accepts(this.#nextWrite.bytes) === false) return
+    if (message.type === 'append-request' && !this.#hasRoomFor(replica.group, message)) return
     this.#guard(replica, () => {
       replica.core.step({ type: 'tick', nowMs })
       replica.core.step({ type: 'message', message })
     })
     this.wake(replica)
+  }
+
+  #hasRoomFor(group: number, { term, entries }: AppendRequest): boolean {
+    if (this.#gate === undefined || this.#gate.accepts(this.#nextWrite.bytes)) return true
+    return this.#gate.fitsTerm(group, term, this.#nextWrite.bytesOf(group) + bytesOf(entries))
   }
 
   /**
@@ -333,10 +355,14 @@ export class Host implements ReplicaHost {
     const bytes = isAdmitted ? this.#nextWrite.bytes : 0
     this.#activity.onWrite(bytes)
     // Compactions free space, so they never wait for it.
-    const works = isAdmitted ? this.#nextWrite.take() : this.#nextWrite.takeCompactions()
+    const works = isAdmitted
+      ? this.#nextWrite.take()
+      : this.#nextWrite.takeSome((group, size) => this.#gate!.admitsAlone(group, this.replica(group)!.term, size))
     if (works.length === 0) return
     const written = works.map(({ group }) => this.#hosted.get(group)!)
-    for (const hosted of isAdmitted ? written : []) {
+    for (let at = 0; at < works.length; at++) {
+      if (works[at]!.work === null) continue
+      const hosted = written[at]!
       hosted.writingSequence = hosted.waitingSequence
       hosted.waitingSequence = 0
       hosted.releasedByWrite.push(...hosted.waiting)

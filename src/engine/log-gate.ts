@@ -6,17 +6,24 @@
  * 1. Below the floor, only a small allowance of entries is written. It lets a cluster whose disks are all full elect
  *    leaders and delete data.
  * 2. The entries that wait in memory stay a small share of the free space. The leader sends dropped ones again.
+ * 3. Each group also has a little allowance in each term, so that the waiting entries of other groups cannot keep it
+ *    from electing a leader, which reads need.
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel } from '../base/runtime.js'
 import { type SpaceKeeper, spacePollMs } from './storage/directory/space-keeper.js'
 
 const allowanceBytes = 128 * 1024
+const termAllowanceBytes = 4096
 
 export class LogGate {
+  /** Whether the last write that was offered did not fit. */
+  isRefusing = false
   readonly #space: SpaceKeeper
   readonly #retry: () => void
   #bytesBelowFloor = 0
+  /** By group, the bytes that have passed as the allowance of a term. */
+  readonly #passed = new Map<number, { readonly term: number; readonly bytes: number }>()
   #isPolling = false
   /** Whether releasing the ballast has not made room for the refused write. */
   #isHolding = false
@@ -40,13 +47,31 @@ export class LogGate {
     const space = this.#space
     // An entry goes into the log, and then into LevelDB's log file and a table, before any of that space returns.
     const neededBytes = space.floorBytes + 3 * bytes + 2 * unflushedBytes
+    this.isRefusing = false
     if (space.hasRoom(neededBytes)) this.#bytesBelowFloor = 0
     else if (this.#bytesBelowFloor + bytes <= allowanceBytes) this.#bytesBelowFloor += bytes
     else {
+      this.isRefusing = true
       if (!this.#isPolling) inBackground(this.#poll(neededBytes))
-      return false
     }
+    return !this.isRefusing
+  }
+
+  /** Whether a group's entries of this size fit into the allowance of a term. */
+  fitsTerm(group: number, term: number, bytes: number): boolean {
+    return this.#passedBytes(group, term) + bytes <= termAllowanceBytes
+  }
+
+  /** Whether a group's entries of this size may be written now, although `admits` has refused those of all groups. */
+  admitsAlone(group: number, term: number, bytes: number): boolean {
+    if (!this.fitsTerm(group, term, bytes)) return false
+    this.#passed.set(group, { term, bytes: this.#passedBytes(group, term) + bytes })
     return true
+  }
+
+  #passedBytes(group: number, term: number): number {
+    const passed = this.#passed.get(group)
+    return passed?.term === term ? passed.bytes : 0
   }
 
   async #poll(bytes: number): Promise<void> {

@@ -6,8 +6,10 @@
  */
 import { entryBytes } from '../raft/log.js'
 import { mergeWork } from '../raft/persistence.js'
-import type { PersistWork } from '../raft/types.js'
+import type { Entry, PersistWork } from '../raft/types.js'
 import type { GroupWork, LogBase } from './storage/log/log-store.js'
+
+export const bytesOf = (entries: readonly Entry[]): number => entries.reduce((sum, each) => sum + entryBytes(each), 0)
 
 export class NextWrite {
   #works = new Map<number, PersistWork>()
@@ -26,6 +28,11 @@ export class NextWrite {
     this.#works.set(group, before === undefined ? work : mergeWork(before, work))
   }
 
+  /** The size of a group's entries. */
+  bytesOf(group: number): number {
+    return bytesOf(this.#works.get(group)?.entries ?? [])
+  }
+
   compact(group: number, compactTo: LogBase): void {
     this.#compactions.set(group, compactTo)
   }
@@ -39,20 +46,29 @@ export class NextWrite {
 
   /** Removes and returns all work and compactions, with one item per group. */
   take(): GroupWork[] {
-    const works = this.takeWork()
+    return this.#withCompactions(this.takeWork())
+  }
+
+  /** Like `take`, but it leaves the persist work of the groups that `passes` refuses. */
+  takeSome(passes: (group: number, bytes: number) => boolean): GroupWork[] {
+    const works: GroupWork[] = []
+    for (const [group, work] of this.#works) {
+      const bytes = bytesOf(work.entries)
+      if (!passes(group, bytes)) continue
+      works.push({ group, work })
+      this.#works.delete(group)
+      this.bytes = this.#works.size === 0 ? 0 : this.bytes - bytes
+    }
+    return this.#withCompactions(works)
+  }
+
+  #withCompactions(works: GroupWork[]): GroupWork[] {
     if (this.#compactions.size === 0) return works
     for (const [group, compactTo] of this.#compactions) {
       const at = works.findIndex((other) => other.group === group)
       if (at < 0) works.push({ group, work: null, compactTo })
       else works[at] = { ...works[at]!, compactTo }
     }
-    this.#compactions.clear()
-    return works
-  }
-
-  /** Removes and returns the compactions, and leaves the persist work. */
-  takeCompactions(): GroupWork[] {
-    const works = Array.from(this.#compactions, ([group, compactTo]) => ({ group, work: null, compactTo }))
     this.#compactions.clear()
     return works
   }

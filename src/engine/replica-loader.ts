@@ -116,6 +116,8 @@ export class ReplicaLoader {
       quiesceAfterHeartbeats: 20,
       isSilent: (peer) => host.isSilent(nodeOf(peer)),
       isDiskBusy: (nowMs) => host.largeWrites.isBusy(nowMs),
+      isDiskFull: () => host.awaitsSpace,
+      isPeerFull: (peer) => host.isTooFull(nodeOf(peer)),
       waivesPromise: true,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,

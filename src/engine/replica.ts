@@ -56,6 +56,8 @@ export interface ReplicaHost {
   readonly freeBytesPerGroup: number
   /** Whether the free disk space is below the reserve. */
   readonly isSpaceLow: boolean
+  /** Whether writes wait for disk space. */
+  readonly awaitsSpace: boolean
   /** Schedules a cycle, because the replica's core has output to drain. */
   wake(replica: Replica): void
   /** Stops the replica permanently and reports the error. */
@@ -363,9 +365,9 @@ export class Replica implements TimedReplica {
       this.#store.flushIfDue()
       while (!this.#stopped && this.appliedIndex < this.#lastApplicable) {
         if (this.#options.runtime.nowMs() >= untilMs) return this.#continueAfter(null)
-        // The host calls `apply` again after its next log write.
-        if (this.#store.awaitsLog) return
-        if (this.#store.congested) return this.#continueAfter(this.#store.flushed())
+        // The host calls `apply` again after its next log write. Reads must not wait for one that has no space.
+        if (this.#store.awaitsLog && !this.#options.host.awaitsSpace) return
+        if (this.#store.congested) return this.#continueAfter(this.#store.relieved())
         const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable, applyReadBytes)
         if (entries.length === 0) return this.#continueAfter(this.#applyFromLog())
         for (const entry of entries) this.#applyEntry(entry)

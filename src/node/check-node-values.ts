@@ -43,7 +43,7 @@ export function checkNodeValues(options: NodeOptions): void {
   if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
-  checkPermissionModel('member', options)
+  checkPermissionModel(options)
 }
 
 function checkPlacement({ zone, deadAfterMs = minDeadAfterMs }: MemberOptions): void {

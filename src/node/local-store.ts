@@ -58,7 +58,7 @@ export async function openLocalStore(
   options: LocalOptions,
   { countsDowntime = true, isRestoring = false } = {},
 ): Promise<LocalStore> {
-  checkPermissionModel('local', options)
+  checkPermissionModel(options)
   checkLocalValues(options)
   const createArchiver = options.archive && (await prepareArchiver(options.archive))
   let store: LocalStore | null = null

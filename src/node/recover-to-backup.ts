@@ -18,6 +18,7 @@ import { keysToWrite } from '../backup/archive/settings.js'
 import { checkDestination } from '../backup/backup.js'
 import { isDirectory, lockForReading } from '../backup/salvage/source-directory.js'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../base/errors.js'
+import { isDiskFull } from '../base/file-system-space.js'
 import { ballastName, realPathOf } from '../base/owned-paths.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
@@ -129,8 +130,7 @@ async function copyDirectory(location: string, copy: string, signal: AbortSignal
       if (existsSync(join(location, name))) await copyTree(join(location, name), join(copy, name), signal)
   } catch (cause) {
     signal.throwIfAborted()
-    const isFull = (cause as NodeJS.ErrnoException).code === 'ENOSPC'
-    const remedy = isFull ? '; set `temporaryFolder` to a directory with space for all survivors' : ''
+    const remedy = isDiskFull(cause) ? '; set `temporaryFolder` to a directory with space for all survivors' : ''
     throw new QuorateError('OPEN_FAILED', `${location} cannot be copied: ${messageOf(cause)}${remedy}`, false, {
       cause,
     })

@@ -42,7 +42,12 @@ export class RunDirectory {
       if (generatedName.test(name)) await removeIfAbandoned(join(this.#parent, name)).catch(() => {})
     await mkdir(this.path, { recursive: true, mode: 0o700 })
     const owner = openSync(join(this.path, ownerName), 'wx')
-    const unlock = lockFile(owner)
+    let unlock: (() => void) | undefined
+    try {
+      unlock = lockFile(owner)
+    } catch {
+      // The name is unique, so the lock only shows that the directory is in use. Without locks, none is ever removed.
+    }
     this.#release = () => {
       unlock?.()
       closeSync(owner)
@@ -77,7 +82,7 @@ async function removeIfAbandoned(directory: string): Promise<void> {
   if (!stats.isDirectory() || stats.uid !== (process.getuid?.() ?? stats.uid)) return
   const owner = openSync(join(directory, ownerName), 'r+')
   try {
-    // Both checks are needed: some systems have no file locks, and a process id says nothing about another container.
+    // Both checks are needed: the owner may have had no file locks, and a process id says nothing about another container.
     const id = Number(readFileSync(owner, 'utf8'))
     const unlock = id > 0 && isGone(id) ? lockFile(owner) : undefined
     if (unlock === undefined) return

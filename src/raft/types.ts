@@ -390,6 +390,10 @@ export interface RaftOptions {
   readonly isSilent?: (peer: MemberId) => boolean
   /** Whether the disk is busy with a write that is expected to take long, and so has not stalled. Default: never. */
   readonly isDiskBusy?: (nowMs: number) => boolean
+  /** Whether writes wait for disk space. Unlike a disk that hangs, a full one can serve reads. Default: never. */
+  readonly isDiskFull?: () => boolean
+  /** Whether a member may lack the disk space to take part in an election. Default: never. */
+  readonly isPeerFull?: (peer: MemberId) => boolean
   /** Whether heartbeats waive the followers' promise while no read uses the lease (`lease.ts`). Default: false. */
   readonly waivesPromise?: boolean
   /** The maximum bytes of entries in flight to one follower. */

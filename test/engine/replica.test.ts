@@ -7,6 +7,20 @@ import { EntryKind, type Output } from '../../src/raft/types.js'
 const nothing = { fetch: [], accepted: [], reads: [], configured: [], transferred: [], rejected: [], install: null }
 
 describe('Replica', () => {
+  for (const awaitsSpace of [false, true])
+    it(`applies ${awaitsSpace ? 'entries' : 'nothing'} while its flush awaits a log ${awaitsSpace ? 'without' : 'with'} space`, () => {
+      const entries = (index: number) => [{ kind: EntryKind.noop, index, term: 1 }]
+      const core = { role: 'leader', commitIndex: 6, step() {}, entries }
+      const advance = (index: number) => Object.assign(store, { appliedIndex: index })
+      const store: object = { appliedIndex: 5, awaitsLog: true, flushIfDue() {}, advance }
+      const machine = { watches: { wake() {} }, moves: { wake() {} }, locks: { wake() {} } }
+      const host = { awaitsSpace, fail: (_: unknown, error: unknown) => expect.fail(`${error}`) }
+      const rest = { group: 1, runtime: systemRuntime, repairs: { states: new Map() }, host }
+      const replica = new Replica({ ...rest, core, store, machine } as unknown as ReplicaOptions)
+      replica.apply(Number.POSITIVE_INFINITY)
+      expect(replica.appliedIndex).to.equal(awaitsSpace ? 6 : 5)
+    })
+
   it('serves each read as soon as its index is applied, even if reads are confirmed out of order', () => {
     const core = {
       role: 'leader',

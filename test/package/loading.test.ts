@@ -148,7 +148,7 @@ describe('the bundle', function () {
   it('keeps serving and backing up after a deployment has removed its files, and explains why a job fails', async () => {
     const installed = join(project, 'node_modules/quorate')
     rmSync(installed)
-    for (const path of ['package.json', 'dist/bundle'])
+    for (const path of ['package.json', 'dist/bundle', 'dist/native'])
       cpSync(join(root, path), join(installed, path), { recursive: true })
     const output = await outputOf(`${imports}
       import { createWriteStream, rmSync } from 'node:fs'

@@ -90,9 +90,8 @@ describe('an application', function () {
     expect([...preloaded()]).to.deep.equal(['app.mjs'])
   })
 
-  it('can be a client or a local store under --permission, but not a member', async () => {
-    const known = (await run(['--help'])).stdout.split(/[\s,]+/)
-    const flags = ['--permission', ...['--allow-net'].filter((flag) => known.includes(flag)), '--allow-fs-read=*']
+  it('can be a client under --permission, but no member or local store', async () => {
+    const flags = ['--permission', '--allow-net', '--allow-fs-read=*']
     const transport = tcp({ listen: '127.0.0.1:0' })
     const member = await openNode({ location: join(cwd, 'member'), transport, bootstrap: true, thread: false })
     const runProgram = async (text: string, ...more: string[]) => {
@@ -109,18 +108,10 @@ describe('an application', function () {
     const stores = `
         const report = (error) => console.log(error instanceof QuorateError, error.code, error.message)
         await openNode({ location: 'data', transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true }).catch(report)
+        await openLocal({ location: 'data' }).catch(report)
         process.exit()`
-    const refusals = await runProgram(stores, '--allow-fs-write=*', '--allow-worker')
-    expect(refusals).to.match(/^true OPEN_FAILED .* without --permission .*\n$/)
+    const refusals = await runProgram(stores, '--allow-fs-write=*', '--allow-worker', '--allow-addons')
+    expect(refusals).to.match(/^(true OPEN_FAILED .* without --permission, .*\n){2}$/)
     expect(readdirSync(cwd)).not.to.include('data')
-    const local = `
-        process.on('warning', ({ code }) => code?.startsWith('QUORATE') && console.log(code))
-        const store = await openLocal({ location: 'local' }).catch(({ code }) => console.log(code))
-        if (store) console.log((await store.kv.put('key', 'value')).version)
-        await store?.close()`
-    for (const version of [1, 2])
-      expect(await runProgram(local, '--allow-fs-write=*', '--allow-addons')).to.equal(
-        process.platform === 'darwin' ? 'OPEN_FAILED\n' : `QUORATE_PERMISSION\n${version}\n`,
-      )
   })
 })

@@ -248,8 +248,7 @@ describe('the packed package', function () {
     const native = join(project, 'node_modules/quorate/dist/native')
     expect(readFileSync(join(native, 'LICENSES.txt'), 'utf8')).to.include('The LevelDB Authors')
     const program = `await (await (await import('quorate')).openLocal({ location: 'own-build' })).close()`
-    const open = () =>
-      run([process.execPath, '--input-type=module', '-e', program], project, { QUORATE_LEVELDB: 'quorate' })
+    const open = () => run([process.execPath, '--input-type=module', '-e', program], project, { QUORATE_LEVELDB: '' })
     await open()
     rmSync(native, { recursive: true })
     expect(await open().catch(String)).to.include('quorate compile')

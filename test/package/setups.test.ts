@@ -206,9 +206,13 @@ describe('a project with the packed package', function () {
           .and.include(advice)
       })
 
-    it('stores data if the native addon is left out, and fails a job with advice', async () => {
+    it('stores data only on a stock LevelDB that is chosen and left out, and fails a job with advice', async () => {
       const banner = "--banner:js=const require = (await import('node:module')).createRequire(import.meta.url);"
-      const results = await resultsOf(await bundle('addon.mjs', '--external:classic-level', banner))
+      const file = await bundle('addon.mjs', '--external:classic-level', banner)
+      expect((await resultsOf(file, { QUORATE_LEVELDB: '' })).local)
+        .to.include('NOT_INSTALLED')
+        .and.include(advice)
+      const results = await resultsOf(file, { QUORATE_LEVELDB: 'stock' })
       expect(results).to.deep.include({ local: expected.local, memory: expected.memory })
       expect(results.node).to.include(advice)
     })

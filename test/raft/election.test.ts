@@ -578,6 +578,25 @@ describe('raft election', () => {
       expect(preVotes(), 'a hung replica campaigns').to.equal(before)
     })
 
+    for (const [condition, storing, full, role] of [
+      ['steps down if the others can commit without it', ['n2', 'n3'], [], 'follower'],
+      ['stays if a follower stores nothing', ['n2'], [], 'leader'],
+      ['stays if a follower reports a full disk', ['n2', 'n3'], ['n3'], 'leader'],
+    ] as [string, string[], string[], string][])
+      it(`a leader whose disk is full ${condition}`, () => {
+        const raft = { isDiskFull: () => true, isPeerFull: (peer: string) => full.includes(peer) }
+        const leader = new Solo({ raft }).leadAndReplicate()
+        leader.propose('stuck')
+        for (let beat = 0; beat < 30; beat++) {
+          for (const message of leader.drain().sendNow)
+            if (message.type === 'heartbeat') leader.replyToHeartbeat(message.to, message.round)
+            else if (message.type === 'append-request' && storing.includes(message.to))
+              leader.accept(message, message.previousIndex + message.entries.length)
+          leader.tick(10)
+        }
+        expect(leader.core.role).to.equal(role)
+      })
+
     it('a follower whose disk hangs accumulates no replies, and responds again when the disk recovers', () => {
       const follower = new Solo()
       let waiting = 0

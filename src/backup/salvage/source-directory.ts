@@ -9,6 +9,7 @@ import { closeSync, existsSync, openSync, realpathSync, statSync } from 'node:fs
 import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { localDatabaseName } from '../../engine/storage/directory/data-directory.js'
+import { toOpenError } from '../../engine/storage/directory/directory.js'
 import { lockFileShared } from '../../engine/storage/directory/file-lock.js'
 
 export interface SourceDirectory {
@@ -70,6 +71,6 @@ export function lockForReading(directory: string, database: string): () => void 
     return release
   } catch (error) {
     release()
-    throw error
+    throw toOpenError(directory, error)
   }
 }

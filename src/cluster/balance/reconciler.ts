@@ -136,8 +136,11 @@ export class Reconciler {
     // A group accepts neither writes nor configuration changes during a transfer, so a failed one is not retried at
     // once.
     if (nowMs < (this.#nextTransferAtMs.get(replica.group) ?? 0)) return
+    // An election that cannot be stored would leave the group without a leader, and so without reads.
+    const hasSpace = (node: NodeId) => !this.#context.host.isTooFull(node)
+    if (replica.quorumValue((node) => Number(hasSpace(node))) === 0) return
     const [next] = readySuccessors(replica.core)
-      .filter(({ peer }) => wanted.includes(nodeOf(peer)))
+      .filter(({ peer }) => wanted.includes(nodeOf(peer)) && hasSpace(nodeOf(peer)))
       .sort((left, right) => right.matchIndex - left.matchIndex)
     if (next === undefined) return
     this.#nextTransferAtMs.set(replica.group, nowMs + transferRetryMs)

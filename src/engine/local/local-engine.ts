@@ -54,6 +54,9 @@ const oldVersionBytes = 128 * 1024 * 1024
 /** The records that a local store keeps beside its state. */
 type OwnRecord = 'archive' | 'restore'
 
+/** While such a record waits for disk space, it must not hold back a flush, because reads wait for that. */
+const letFlushesPass = () => {}
+
 export interface LocalEngineOptions {
   readonly location: string
   /** Replaces LevelDB, for simulations. */
@@ -87,6 +90,7 @@ export class LocalEngine implements ReplicaSource {
   readonly #chain: FlushChain
   readonly #checkpoints: StateCheckpoints
   readonly #replica: LocalReplica
+  readonly #closing = new AbortController()
   #identity: LocalIdentity = { shards: 0, id: '' }
 
   static open(options: LocalEngineOptions): Promise<LocalEngine> {
@@ -166,6 +170,8 @@ export class LocalEngine implements ReplicaSource {
           this.#chain.extend()
         },
         onFlushed: () => this.#replica.flushed(),
+        // Only a directory with a `space` has flushes that wait.
+        onReverted: () => this.#replica.reverted(directory.space!.untilRoom(this.#closing.signal)),
         onFailure,
       },
     })
@@ -245,7 +251,7 @@ export class LocalEngine implements ReplicaSource {
   async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
     batch.put(identityKey, encodeIdentity(this.#identity))
-    await batch.write({ sync: true })
+    await batch.write({ sync: true, whileWaiting: letFlushesPass })
   }
 
   /** A corrupt record counts as absent, which loses no data: an archive starts a new timeline. */
@@ -261,7 +267,7 @@ export class LocalEngine implements ReplicaSource {
   async writeRecord(name: OwnRecord, record: Uint8Array): Promise<void> {
     const batch = new RecordBatch(this.#database.batch())
     batch.put(`\0\0${name}`, record)
-    await this.#stopUnless(batch.write())
+    await this.#stopUnless(batch.write(letFlushesPass))
   }
 
   /** After a failed write, LevelDB's log may end in a torn record, behind which later writes would be lost. */
@@ -291,6 +297,7 @@ export class LocalEngine implements ReplicaSource {
   async close(): Promise<void> {
     this.space?.monitor.close()
     this.#replica.stop()
+    this.#closing.abort()
     this.#directory.space?.stopWaiting()
     await this.#closer.run(() => this.#closeStorage())
   }

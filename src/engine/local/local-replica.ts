@@ -9,6 +9,8 @@
  * 3. Every proposal and every read gets exactly one reply. A failed flush stops the replica, and the writes in that
  *    flush get the reply `lost`, because they may have reached the disk.
  * 4. A round that fails while it is being applied is never flushed, so its writes have no effect.
+ * 5. A round for which the disk has no space is undone, so that reads go on. Its proposals are applied again when there
+ *    is space, in the same order, so an index always stands for the same state.
  */
 import type { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -44,9 +46,8 @@ interface Proposal {
   readonly reply: WriteReply
 }
 
-interface Applied {
+interface Applied extends Proposal {
   results: readonly CommandResult[]
-  readonly reply: WriteReply
 }
 
 export class LocalReplica implements TimedReplica {
@@ -71,7 +72,7 @@ export class LocalReplica implements TimedReplica {
   /** The proposals that were applied in the round whose flush is in flight. */
   #applied: Applied[] = []
   #reads: ReadReply[] = []
-  /** In the phase `waiting`, a round is scheduled and the state in memory is still durable. */
+  /** In the phase `waiting`, a round is scheduled or waits for disk space, and the state in memory is still durable. */
   #phase: 'idle' | 'waiting' | 'flushing' = 'idle'
   #stopped = false
 
@@ -130,7 +131,7 @@ export class LocalReplica implements TimedReplica {
     try {
       do {
         const { data, reply } = this.#proposals[this.#proposalsAt++]!
-        const applied = { results: [] as readonly CommandResult[], reply }
+        const applied = { data, reply, results: [] as readonly CommandResult[] }
         this.#applied.push(applied)
         applied.results = this.machine.apply(data)
       } while (this.#proposalsAt < this.#proposals.length && runtime.nowMs() < untilMs)
@@ -175,6 +176,22 @@ export class LocalReplica implements TimedReplica {
     this.machine.watches.wake()
     this.machine.locks.wake()
     if (this.#proposals.length > 0) this.#scheduleRound()
+  }
+
+  /** Called when the store has undone the round in flight. The next round begins when `room` resolves. */
+  reverted(room: Promise<void>): void {
+    room.then(
+      () => this.#apply(),
+      () => this.stop(),
+    )
+    if (this.#stopped) return
+    this.#proposals = [...this.#applied.splice(0), ...this.#proposals.slice(this.#proposalsAt)]
+    this.#proposalsAt = 0
+    this.#phase = 'waiting'
+    this.machine.revert()
+    // These reads may have looked ahead at the round's changes, so their clients must send them again.
+    for (const reply of this.#reads.splice(0)) reply('overloaded')
+    this.machine.locks.wake()
   }
 
   awaitReadable(reply: ReadReply): void {

@@ -347,11 +347,17 @@ export class KvMachine {
 
   /** Drops all cached state after a Raft snapshot has been installed. */
   invalidate(): void {
+    this.pins.invalidate()
+    this.revert()
+  }
+
+  /** Like `invalidate`, after the store has undone its last entries. The pins from before those entries stay. */
+  revert(): void {
+    this.pins.endAfter(this.#store.appliedIndex)
     this.#shards.invalidate()
     this.#values.invalidate()
     this.pages.invalidate()
     this.#sessions.invalidate()
-    this.pins.invalidate()
     this.barriers.invalidate()
     this.guards.invalidate()
     this.restoration.invalidate()

@@ -39,7 +39,7 @@ export interface UnfinishedRead {
 export class PageReader {
   readonly #store: StateStore
   readonly #values: Values
-  /** The number of Raft snapshots that have replaced the state. */
+  /** How often the state has been replaced. */
   #installs = 0
   /** Hashes of the keys at which recent reads began. */
   readonly #recentStarts = new Uint32Array(1024)
@@ -129,6 +129,7 @@ export class PageReader {
   async #visit(read: RangeRead, whole: KeyRange, spanKeys: number, visit: RecordVisitor): Promise<boolean> {
     const store = this.#store
     const { appliedIndex } = store
+    const installs = this.#installs
     let keys: string[] = []
     let hasAllKeys = true
     const isComplete = await store.visit(read, (key, record) => {
@@ -136,6 +137,7 @@ export class PageReader {
       if (hasAllKeys) keys.push(key)
       return visit(key, record)
     })
+    if (installs !== this.#installs) return isComplete
     const isWhole = isComplete && hasAllKeys
     // The span must include the writes since the call. They are all in memory, unless a later state has been stored.
     if ((!isWhole && keys.length === 0) || store.flushedIndex > appliedIndex) return isComplete
@@ -198,7 +200,7 @@ export class PageReader {
     }
   }
 
-  /** Called when a Raft snapshot has replaced the state. */
+  /** Called when the state has been replaced, by a Raft snapshot or by that of the previous flush. */
   invalidate(): void {
     this.#installs++
   }

@@ -7,7 +7,8 @@
  *    log (engine/machine/barriers.ts).
  * 2. A client with restricted permissions cannot exceed them (access.ts).
  * 3. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
- *    except that the meta group is always served. Each group also has its own limit.
+ *    except that the meta group is always served. Each group also has its own limit. Writes that wait, as on a full
+ *    disk, never cause the refusal of a read.
  * 4. No result leaves a replica whose state is known to be corrupt, unless it is the last copy (corrupt-replica.ts).
  * 5. A new leader parks all requests but stale reads until it has counted the downtime (downtime.ts).
  */
@@ -73,6 +74,8 @@ export class KvService {
   readonly #archives: ArchiveService
   readonly #gate: ShardGate
   #bytesInFlight = 0
+  /** The part of those bytes that belongs to writes. */
+  #writeBytes = 0
 
   constructor(options: KvServiceOptions) {
     this.#options = options
@@ -121,20 +124,22 @@ export class KvService {
     )
       return reply(ReplyStatus.overloaded, Uint8Array.of(ReplyCause.restoring))
     const bytes = payload.length + requestOverheadBytes
-    if (this.#bytesInFlight + bytes > this.#maxBytesInFlight && this.#bytesInFlight > 0 && group !== metaGroup)
+    const isWrite = kind === RequestKind.write
+    const bytesAhead = this.#bytesInFlight - (isWrite ? 0 : this.#writeBytes)
+    if (bytesAhead + bytes > this.#maxBytesInFlight && bytesAhead > 0 && group !== metaGroup)
       return reply(ReplyStatus.overloaded, emptyBody)
-    this.#bytesInFlight += bytes
+    this.#count(bytes, isWrite)
     const { leaderWaits } = replica
     if (replica.awaitsDowntime && !isStale && leaderWaits !== undefined && isServing(replica)) {
       const retry = () => {
         leaderWaits.delete(retry)
-        this.#bytesInFlight -= bytes
+        this.#count(-bytes, isWrite)
         this.serve(head, payload, reply)
       }
       return void leaderWaits.add(retry)
     }
     const complete: ReplyTo = (status, body) => {
-      this.#bytesInFlight -= bytes
+      this.#count(-bytes, isWrite)
       reply(status, body)
     }
     const { barriers } = replica.machine
@@ -165,6 +170,11 @@ export class KvService {
       if (error.code === 'CORRUPTION') replyCorrupt(replica, finish)
       else finish(ReplyStatus.malformed, Buffer.from(error.message))
     }
+  }
+
+  #count(bytes: number, isWrite: boolean): void {
+    this.#bytesInFlight += bytes
+    if (isWrite) this.#writeBytes += bytes
   }
 
   /**

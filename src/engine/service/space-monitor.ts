@@ -80,7 +80,7 @@ export class SpaceMonitor {
 
   /** Updates the state from the volume's latest figures, and returns the headroom. It makes no system call. */
   headroom(): Headroom {
-    const { freeBytes, reserveBytes } = this.#options.volume
+    const { usableBytes: freeBytes, reserveBytes } = this.#options.volume
     if (reserveBytes === 0) return unlimited
     this.#update(freeBytes, reserveBytes)
     return {

@@ -11,7 +11,6 @@ import { setDefaultAutoSelectFamily } from 'node:net'
 import { workerData } from 'node:worker_threads'
 import { declareOwnThread } from '../../base/detached.js'
 import { nextTick } from '../../base/runtime.js'
-import { stockWarningCode } from '../../engine/storage/leveldb/binding.js'
 import { LogThread } from '../../engine/storage/log/log-thread.js'
 import { loadAdapter } from '../../transport/module.js'
 import { shareCounters } from '../../transport/tcp/shared-state.js'
@@ -30,10 +29,7 @@ declareOwnThread()
 setDefaultResultOrder(network.resultOrder)
 setDefaultAutoSelectFamily(network.autoSelectFamily)
 // The application listens for warnings in its own thread, which also prints them.
-process.removeAllListeners('warning').on('warning', (warning: NodeJS.ErrnoException) => {
-  // That thread has loaded the binary first, and has warned of it already.
-  if (warning.code !== stockWarningCode) link.offer('warning', cloneError(warning))
-})
+process.removeAllListeners('warning').on('warning', (warning) => link.offer('warning', cloneError(warning)))
 
 async function buildTransport(): Promise<Transport> {
   if (recipe.kind === 'module') return loadAdapter(recipe.url, recipe.options)

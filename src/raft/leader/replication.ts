@@ -187,10 +187,19 @@ export class Replication {
   }
 
   #canLead(): boolean {
-    const { id, configuration, isAlone, isDiskStalled } = this.#state
+    const { id, configuration, isAlone, isDiskStalled, options } = this.#state
     if (isAlone) return true
-    if (isDiskStalled) return false
+    // A successor serves no read before it has committed an entry. If it could not, a leader with a full disk stays.
+    if (isDiskStalled && (!options.isDiskFull?.() || hasQuorum(configuration, (voter) => this.#canWrite(voter))))
+      return false
     return hasQuorum(configuration, (voter) => voter === id || this.#isActive(voter))
+  }
+
+  /** Whether a follower has space, and has stored entries since the last heartbeat or was sent none. */
+  #canWrite(peer: MemberId): boolean {
+    const progress = this.#peers.get(peer)
+    const keepsUp = progress?.state === 'replicate' && progress.unansweredHeartbeats === 0
+    return keepsUp && this.#isActive(peer) && !this.#state.options.isPeerFull?.(peer)
   }
 
   #isActive(peer: MemberId): boolean {

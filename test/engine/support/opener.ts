@@ -26,7 +26,7 @@ const failToLoad = () => {
 export const lockMethods = {
   extension: (descriptor) => lockFile(descriptor),
   program: (descriptor) => lockFile(descriptor, failToLoad),
-  table: (descriptor) => lockFile(descriptor, failToLoad, 'no-such-program'),
+  none: (descriptor) => lockFile(descriptor, failToLoad, 'no-such-program'),
 } satisfies Record<string, LockFile>
 
 /** Without `method`, the command opens a whole store. */

@@ -127,7 +127,7 @@ describe('a program with a member on its own thread', () => {
       cpSync(source, join(directory, 'copy'), { recursive: true, filter: (path) => !/\.(?:map|c?ts|cjs)$/.test(path) })
       symlinkSync(fileURLToPath(new URL('../../node_modules', source)), join(directory, 'node_modules'))
       writeFileSync(join(directory, 'package.json'), '{ "type": "module" }')
-      // The copy has no binary of its own, which would cause another warning.
+      // The copy has no binary of its own.
       const program = `process.env.QUORATE_LEVELDB = 'stock'
         ${imports(pathToFileURL(join(directory, 'copy/')))}
         process.on('warning', ({ code, message }) => console.log(code, message))

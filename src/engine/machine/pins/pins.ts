@@ -205,6 +205,11 @@ export class Pins {
     if (this.open.length > 0 && this.#idleClock.read(0, 0, nowMs) > 2 * pinGraceMs) this.invalidate()
   }
 
+  /** Ends the pins that began after a log index, because their entries were undone. */
+  endAfter(index: number): void {
+    this.#endWhere(({ point }) => point.index > index, 'the disk was full')
+  }
+
   /** Drops all pins, as when a Raft snapshot has replaced the state. Other replicas may still have them. */
   invalidate(): void {
     this.open.length = 0

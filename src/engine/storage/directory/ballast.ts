@@ -6,11 +6,14 @@
  * 1. Nothing depends on the file. It is never read or synced, may be deleted at any time, and no failure is reported.
  * 2. Its bytes are random, so a file system that compresses or deduplicates stores all of them.
  * 3. It never takes the volume near its reserve, nor more than a quarter of the free space.
+ * 4. A quota counts as used up for as long as it keeps the file from growing.
  */
+
 import { randomFill } from 'node:crypto'
 import { appendFile, readdir, rm, stat, truncate } from 'node:fs/promises'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
+import { isOverQuota } from '../../../base/file-system-space.js'
 import { ballastName } from '../../../base/owned-paths.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 import type { Volume } from './volume.js'
@@ -67,12 +70,20 @@ export class Ballast {
     return this.#change(async () => {
       for (let size = this.bytes; size + chunkBytes / 2 < this.#wantedBytes; size += chunkBytes) {
         await volume.refresh()
-        if (volume.freeBytes - chunkBytes < Math.max(1.25 * volume.reserveBytes, 3 * (size + chunkBytes))) return
+        if (volume.freeBytes - chunkBytes < Math.max(1.25 * volume.reserveBytes, 3 * (size + chunkBytes))) break
         const chunk = Buffer.allocUnsafe(chunkBytes)
         await promisify(randomFill)(chunk)
-        await withPoolThread(() => appendFile(this.#path, chunk))
+        try {
+          await withPoolThread(() => appendFile(this.#path, chunk))
+        } catch (error) {
+          if (!isOverQuota(error)) throw error
+          volume.isOverQuota = true
+          // Deletes and compactions need what is left of the quota.
+          return withPoolThread(() => truncate(this.#path, this.bytes))
+        }
         volume.consume(chunkBytes)
       }
+      if (this.#wantedBytes > 0) volume.isOverQuota = false
     })
   }
 

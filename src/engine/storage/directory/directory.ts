@@ -108,10 +108,12 @@ export async function openDirectory({
     const space = openDatabase.volume && new SpaceKeeper(openDatabase.volume, location, [])
     return { location, openDatabase, volume: space?.volume, space, close: async () => space?.close() }
   }
-  const directory = lockDirectory(location, lock, kind)
+  // The working directory may change while the binary loads, and a refusal must come before anything is created.
+  const path = resolve(location)
+  const { leveldb } = await loadBinding()
+  const directory = lockDirectory(path, lock, kind)
   let space: SpaceKeeper | undefined
   try {
-    const { leveldb } = await loadBinding()
     // Remove the checkpoints that a crash left behind.
     await removeCheckpoint(join(directory.location, checkpointsDirectory))
     space = await openSpace(directory.location, kind)

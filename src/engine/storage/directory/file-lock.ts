@@ -8,19 +8,17 @@
  * |---|---|
  * | `fs-native-extensions` | Linux with glibc, macOS, Windows |
  * | the `flock` program, which inherits the open file and leaves it locked | Linux with musl, for which that package has no binary, and Deno |
- * | a table in this thread | machines with neither; only LevelDB's lock then keeps out other threads and processes |
  *
  * Invariant: a lock is released with its descriptor, at the latest when the process exits for any reason. No cleanup is
  * needed, and no process id is ever trusted.
  */
 import { spawnSync } from 'node:child_process'
-import { fstatSync } from 'node:fs'
+import { messageOf } from '../../../base/errors.js'
 import { requireDependency } from '../../../base/package-files.js'
-import { warnOnce } from '../../../base/warn-once.js'
 
 /**
  * Locks an open file, and returns a function that unlocks it. Call that function before closing the descriptor. Returns
- * undefined if the file is already locked.
+ * undefined if the file is already locked, and throws if this machine cannot lock it.
  */
 export type LockFile = (descriptor: number) => (() => void) | undefined
 
@@ -34,7 +32,6 @@ interface Extensions {
 function loadExtensions(): Extensions {
   // Deno loads the addon, but lacks a libuv function that it calls, and the dynamic linker then kills the process.
   if (process.versions.deno !== undefined) throw new Error('Deno cannot run fs-native-extensions')
-  // The version is pinned, because 1.6.0 crashes Node.js 20 with a segmentation fault.
   return requireDependency('fs-native-extensions')
 }
 
@@ -58,8 +55,8 @@ function lock(descriptor: number, shared: boolean, load: () => Extensions, progr
   let extensions: Extensions
   try {
     extensions = load()
-  } catch {
-    return lockWithProgram(descriptor, shared, program)
+  } catch (error) {
+    return lockWithProgram(descriptor, shared, program, error)
   }
   try {
     // Unlock explicitly. A child process that another thread is spawning shares the descriptor until it calls exec, so
@@ -71,33 +68,26 @@ function lock(descriptor: number, shared: boolean, load: () => Extensions, progr
     // EINVAL means that the kernel lacks these locks, so no other process can hold one. After any other error, another
     // process might, and falling back would be unsafe.
     if ((error as { code?: unknown }).code !== 'EINVAL') throw error
-    return lockWithProgram(descriptor, shared, program)
+    return lockWithProgram(descriptor, shared, program, error)
   }
 }
 
-function lockWithProgram(descriptor: number, shared: boolean, program: string): (() => void) | undefined {
-  const { status, stderr } = spawnSync(program, ['-n', shared ? '-s' : '-x', '3'], {
+/** `cause` is the reason why the addon cannot lock the file. */
+function lockWithProgram(
+  descriptor: number,
+  shared: boolean,
+  program: string,
+  cause: unknown,
+): (() => void) | undefined {
+  const { status, stderr, error } = spawnSync(program, ['-n', shared ? '-s' : '-x', '3'], {
     stdio: ['ignore', 'ignore', 'pipe', descriptor],
   })
   if (status === 0) return () => {}
   // `flock` prints nothing if the file is already locked, and prints an error if it could not attempt the lock.
-  return status === 1 && stderr.length === 0 ? undefined : lockWithTable(descriptor)
-}
-
-/** A global symbol, so that all copies of this package in a thread share one table. */
-const tableKey = Symbol.for('quorate.locked-files')
-
-function lockWithTable(descriptor: number): (() => void) | undefined {
-  warnOnce(
-    'QUORATE_DIRECTORY_LOCK',
-    'neither the locking addon nor `flock` can run, so a second process may be able to open a data directory: install `flock`, and allow this process to run it',
+  if (status === 1 && stderr.length === 0) return undefined
+  const reasons = [cause, error ?? stderr].map((reason) => messageOf(reason).split('\n')[0])
+  throw new Error(
+    `the directory cannot be locked, by the addon (${reasons[0]}) or by \`flock\` (${reasons[1]}): install \`flock\` and allow this process to run it, or use a file system that has locks`,
+    { cause },
   )
-  const shared = globalThis as { [tableKey]?: Set<string> }
-  shared[tableKey] ??= new Set()
-  const locked = shared[tableKey]
-  const { dev, ino } = fstatSync(descriptor, { bigint: true })
-  const file = `${dev}:${ino}`
-  if (locked.has(file)) return undefined
-  locked.add(file)
-  return () => locked.delete(file)
 }

@@ -10,6 +10,7 @@
 
 import { keyAfter } from '../../../base/bytes.js'
 import { CorruptionError, messageOf, QuorateError } from '../../../base/errors.js'
+import { isDiskFull } from '../../../base/file-system-space.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { entryBytes } from '../../../raft/log.js'
 import type { Entry, HardState } from '../../../raft/types.js'
@@ -98,8 +99,8 @@ function logSpaceOf(space: SpaceKeeper): LogSpace {
 
 /** Whether creating a file or writing zeros to it found the disk full. A failed sync is never repeated. */
 function isUnallocated(error: unknown): boolean {
-  const { code, syscall } = error as NodeJS.ErrnoException
-  return code === 'ENOSPC' && (syscall === 'open' || syscall === 'write')
+  const { syscall } = error as NodeJS.ErrnoException
+  return isDiskFull(error) && (syscall === 'open' || syscall === 'write')
 }
 
 /** An existing log stays where it is, even if the directory is opened with and without `openDatabase` in turn. */

@@ -7,8 +7,10 @@
  * 2. A write is repeated only if its failure proves that it had no effect.
  * 3. Writes wait only while the store runs. During opening and closing they are rejected, so that neither hangs.
  */
+
 import { warnOfFailure } from '../../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../../base/errors.js'
+import { isDiskFull, isOverQuota } from '../../../base/file-system-space.js'
 import type { Cancel } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
 import { Ballast, measureNeeds, minWorkingBytes, type SpaceNeeds } from './ballast.js'
@@ -18,6 +20,8 @@ const mebibyte = 1024 * 1024
 /** Data leaves this much for the node's metadata and for LevelDB's own records. */
 export const lastBytes = 256 * 1024
 export const spacePollMs = 100
+/** A withdrawn write is repeated at this interval if the file system refuses it although the figures show room. */
+const blindRetryMs = 1000
 /** The needs are measured again whenever the store has written this share of them. */
 const upkeepShare = 1 / 8
 /** They are also measured at this interval, which replaces a released ballast and shrinks that of an idle store. */
@@ -33,6 +37,8 @@ export class SpaceKeeper {
   /** The writes that wait for space. */
   readonly #held = new Set<object>()
   readonly #holders: (() => boolean)[] = []
+  /** The free space that the most recent of them needs. */
+  #awaitedBytes = 0
   #hasRun = false
   #bytesSinceUpkeep = 0
   #upkeep: Promise<void> | null = null
@@ -49,7 +55,11 @@ export class SpaceKeeper {
 
   /** Whether any work is held back for lack of space. */
   get isOutOfSpace(): boolean {
-    return this.#held.size > 0 || this.#holders.some((isHolding) => isHolding())
+    return this.hasWaitingWrites || this.#holders.some((isHolding) => isHolding())
+  }
+
+  get hasWaitingWrites(): boolean {
+    return this.#held.size > 0
   }
 
   /** Registers a component that holds work back by itself. */
@@ -91,15 +101,16 @@ export class SpaceKeeper {
       get freeBytes() {
         return Math.max(0, volume.writableBytes + releasedBytes())
       },
+      // Beyond a quota, garbage is as urgent as below the reserve.
       get reserveBytes() {
-        return volume.reserveBytes
+        return volume.isOverQuota ? Number.MAX_SAFE_INTEGER : volume.reserveBytes
       },
       refresh: () => volume.refresh(),
     }
   }
 
   get #isTight(): boolean {
-    return this.volume.writableBytes < 2 * this.#neededBytes
+    return this.volume.isOverQuota || this.volume.writableBytes < 2 * this.#neededBytes
   }
 
   /** Releases the ballast if space is tight. A compaction writes its result before it frees anything. */
@@ -111,9 +122,7 @@ export class SpaceKeeper {
   async #release(bytes = Number.POSITIVE_INFINITY): Promise<void> {
     this.#releasedMs = this.volume.runtime.nowMs()
     await this.#ballast?.release(bytes)
-    // The measurement in flight may have begun before the release.
-    await this.volume.refresh()
-    await this.volume.refresh()
+    await this.volume.refreshAfterDeleting()
   }
 
   /** Runs `write` once the needed bytes are free, and again while it fails with an error that `isUnwritten` accepts. */
@@ -132,11 +141,13 @@ export class SpaceKeeper {
           if (this.hasRoom(bytes) || (attempt > 2 && this.#phase === 'opening')) return await write()
         } catch (error) {
           if (!isUnwritten(error)) throw error
+          if (isOverQuota(error)) this.volume.isOverQuota = true
         }
         // The first failure releases as much ballast as the write needs, and the second releases all of it.
         if (attempt > 2) {
           if (this.#phase === 'opening') throw this.#fullDiskError(bytes)
           if (this.#phase === 'closing') throw new ClosedError('The store was closed while its disk was full')
+          this.#awaitedBytes = bytes
           whileWaiting?.()
           this.#held.add(write)
           await pause(this.volume.runtime, spacePollMs)
@@ -146,6 +157,13 @@ export class SpaceKeeper {
     } finally {
       this.#held.delete(write)
     }
+  }
+
+  /** Resolves when a write that was withdrawn while it waited may fit. It rejects if the signal aborts. */
+  async untilRoom(signal: AbortSignal): Promise<void> {
+    const bytes = this.#awaitedBytes
+    do await pause(this.volume.runtime, this.hasRoom(bytes) ? blindRetryMs : spacePollMs, signal)
+    while (!(await this.makeRoom(bytes)))
   }
 
   /** Reports bytes that the store has added to the volume. */
@@ -163,7 +181,7 @@ export class SpaceKeeper {
 
   /** Turns a failure to open that a full disk has caused into an error that says how much to free. */
   async explain(error: unknown): Promise<unknown> {
-    if (!/ENOSPC|No space left on device|not enough space on the disk/.test(messageOf(error))) return error
+    if (!isDiskFull(error)) return error
     // An upgrade needs more space than opening does, and has an error of its own.
     if (/ upgrade/.test(messageOf(error))) return error
     await this.#release()
@@ -175,7 +193,7 @@ export class SpaceKeeper {
     const missing = Math.max(0, this.#neededBytes + bytes - this.volume.writableBytes)
     return new QuorateError(
       'OPEN_FAILED',
-      `${this.#location} cannot be opened, because its disk has no space left for the files that opening writes: free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume`,
+      `${this.#location} cannot be opened, because its disk has no space left for the files that opening writes: free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume or its quota`,
       false,
       { cause },
     )
@@ -204,6 +222,8 @@ export class SpaceKeeper {
 
   async #resize(ballast: Ballast, isIdle: boolean): Promise<void> {
     this.#needs = await measureNeeds(this.#databases, this.volume.totalBytes)
+    // The tables that compactions have deleted may be what ends a shortage.
+    if (isIdle && this.volume.freeBytes < 2 * this.volume.reserveBytes) await this.volume.refreshAfterDeleting()
     // Under load, the needs rise and fall with LevelDB's log file, and the ballast stays at their peak.
     if (isIdle) await ballast.shrink(this.#neededBytes)
     if (this.volume.runtime.nowMs() - this.#releasedMs >= upkeepMs) await ballast.grow(this.#neededBytes)

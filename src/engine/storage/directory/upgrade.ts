@@ -17,10 +17,12 @@
  * 3. Each step is idempotent, and is durable before the next one starts.
  * 4. The log is upgraded first, because an upgraded log alone makes 0.1.0-preview refuse the directory.
  */
+
 import { existsSync, statSync } from 'node:fs'
-import { copyFile, readdir, readFile, rename, rm, stat, statfs, writeFile } from 'node:fs/promises'
+import { copyFile, readdir, readFile, rename, rm, stat, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { CorruptionError, QuorateError } from '../../../base/errors.js'
+import { spaceOf } from '../../../base/file-system-space.js'
 import { syncPath } from '../../../base/files.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { openLevel } from '../leveldb/open-level.js'
@@ -149,10 +151,9 @@ async function openSource(directory: string, neededBytes: number): Promise<Migra
 
 /** Throws unless the disk has enough free space for a copy of the database. */
 export async function checkFreeSpace(directory: string, neededBytes: number): Promise<void> {
-  const { bavail, blocks, bsize } = await statfs(directory)
-  const freeBytes = bavail * bsize
+  const { freeBytes, totalBytes } = await spaceOf(directory)
   // Some file systems do not report their size.
-  if (blocks === 0 || freeBytes >= neededBytes) return
+  if (totalBytes === 0 || freeBytes >= neededBytes) return
   throw new QuorateError(
     'OPEN_FAILED',
     `${directory} must be copied once to upgrade it for this release, which needs ${neededBytes} bytes of free disk space, but only ${freeBytes} are available`,

@@ -7,10 +7,12 @@
  * 2. The store's own writes count from the moment they are reported, so a fast writer cannot outrun the measurements.
  */
 
-import { stat, statfs } from 'node:fs/promises'
+import { stat } from 'node:fs/promises'
 import { inBackground } from '../../../base/background.js'
+import { spaceOf } from '../../../base/file-system-space.js'
 import { type Runtime, systemRuntime } from '../../../base/runtime.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
+import { loadBinding } from '../leveldb/binding.js'
 
 export interface DiskSpace {
   readonly totalBytes: number
@@ -42,11 +44,15 @@ export interface VolumeOptions {
   /** The first measurement. */
   readonly space: DiskSpace
   readonly measure: () => Promise<DiskSpace>
+  /** Makes the space of deleted files show in the measurements, where the file system delays that. */
+  readonly commit?: () => Promise<void>
 }
 
 export class Volume {
   /** False switches the reserve off. */
   reserve: Reserve | false = defaultReserve
+  /** Whether a quota, which no measurement shows, has refused a write, and the ballast has not fitted since. */
+  isOverQuota = false
   readonly #options: VolumeOptions
   #space: DiskSpace
   #measuredMs: number
@@ -75,7 +81,10 @@ export class Volume {
         .reduce((least, each) => (each.freeBytes < least.freeBytes ? each : least))
     }
     const space = await measure().catch(() => undefined)
-    return space && new Volume({ runtime: systemRuntime, space, measure })
+    const commit = async () => {
+      for (const directory of byDevice.values()) await commitDeletions(directory)
+    }
+    return space && new Volume({ runtime: systemRuntime, space, measure, commit })
   }
 
   get runtime(): Runtime {
@@ -110,8 +119,13 @@ export class Volume {
     return this.reserve ? Math.floor(Math.min(this.reserve.fraction * this.totalBytes, this.reserve.maxBytes)) : 0
   }
 
+  /** The free bytes that are compared with the reserve. Beyond a quota there are none. */
+  get usableBytes(): number {
+    return this.isOverQuota ? 0 : this.freeBytes
+  }
+
   get isBelowReserve(): boolean {
-    return this.freeBytes < this.reserveBytes
+    return this.usableBytes < this.reserveBytes
   }
 
   /** Reports bytes that the store has added to the volume. */
@@ -125,6 +139,14 @@ export class Volume {
     return this.#measuring
   }
 
+  /** Like `refresh`, but the figures include the space of every file that was deleted before the call. */
+  async refreshAfterDeleting(): Promise<void> {
+    await this.#options.commit?.().catch(() => {})
+    // The measurement in flight may have begun earlier.
+    await this.refresh()
+    await this.refresh()
+  }
+
   async #measure(): Promise<void> {
     const consumedBytes = this.#consumedBytes
     this.#space = await this.#options.measure().catch(() => this.#space)
@@ -135,14 +157,22 @@ export class Volume {
 }
 
 const ext4Type = 0xef53
+const btrfsType = 0x9123683e
+
+/** btrfs frees the blocks of a deleted file with its next commit, which is up to 30 seconds away by default. */
+async function commitDeletions(location: string): Promise<void> {
+  if ((await withPoolThread(() => spaceOf(location))).type !== btrfsType) return
+  const { binding } = await loadBinding()
+  await withPoolThread(async () => binding.sync_file_system?.(location))
+}
 
 async function measureSpace(location: string): Promise<DiskSpace> {
-  const { bavail, bfree, blocks, bsize, type } = await withPoolThread(() => statfs(location))
-  const space = { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
+  const { bavail, bfree, blocks, frsize, type, freeBytes, totalBytes } = await withPoolThread(() => spaceOf(location))
+  const space = { freeBytes, totalBytes }
   if (type !== ext4Type) return space
   // ext4 keeps some blocks for itself, and by default 5% for root. Once root has used those, freeing space does not
   // show in `bavail`. The shares are rounded up, because `blocks` excludes the journal and the inode tables.
   const forRoot = bfree - Math.min(0.025 * blocks, 4096)
-  if (process.geteuid?.() === 0) return { ...space, writableBytes: Math.max(bavail, forRoot) * bsize }
-  return bavail > 0 ? space : { ...space, writableBytes: Math.min(0, forRoot - 0.06 * blocks) * bsize }
+  if (process.geteuid?.() === 0) return { ...space, writableBytes: Math.max(bavail, forRoot) * frsize }
+  return bavail > 0 ? space : { ...space, writableBytes: Math.min(0, forRoot - 0.06 * blocks) * frsize }
 }

@@ -1,8 +1,10 @@
 /**
- * Chooses and loads LevelDB's binary: quorate's own build of classic-level (native/changes.mjs) if the package has one
- * that runs here, and otherwise the stock one. Both read and write the same files.
+ * Loads LevelDB's binary: quorate's own build of classic-level (native/changes.mjs), or the stock one. Both read and
+ * write the same files.
  *
- * Invariant: a thread makes this choice once, so all its databases share one compaction thread and one table of locks.
+ * Invariants:
+ * 1. The stock binary can misread a damaged file, so it runs only if the user has chosen it.
+ * 2. A thread loads one binary, so all its databases share one compaction thread and one table of locks.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
@@ -11,7 +13,6 @@ import { InvalidArgumentError, messageOf, QuorateError } from '../../../base/err
 import { onDemand } from '../../../base/on-demand.js'
 import { packageFileUrl, requireDependency } from '../../../base/package-files.js'
 import { availableResources } from '../../../base/resources.js'
-import { warnOnce } from '../../../base/warn-once.js'
 
 /**
  * The binary of LevelDB that stores a node's data. quorate's own build verifies the checksum of every block that it
@@ -26,7 +27,7 @@ import { warnOnce } from '../../../base/warn-once.js'
 export interface LevelDbBuild {
   /** Which binary runs. */
   readonly build: 'quorate' | 'stock'
-  /** Present with `stock`: why quorate's build does not run, and what to do about it. */
+  /** Present with `stock`: why quorate's build does not run. */
   readonly reason?: string
 }
 
@@ -40,6 +41,8 @@ export interface Binding {
   crc32?: Crc32
   /** Only in quorate's build. While the open tables are smaller, a miss of the page cache reads neighboring blocks. */
   set_cacheable_bytes?(bytes: number): void
+  /** Only in quorate's build, on Linux. It commits the file system that holds a directory. */
+  sync_file_system?(directory: string): Promise<void>
   db_init(): Handle
   db_open(database: Handle, location: string, options: object): Promise<void>
   db_close(database: Handle): Promise<void>
@@ -78,47 +81,44 @@ interface Loaded {
 // @ts-expect-error The file has no types. It is imported by name, so that bundlers and file tracers find it.
 const importStock = onDemand<{ default: Binding }>(() => import('classic-level/binding.js'))
 
-/** @internal */
-export const stockWarningCode = 'QUORATE_STOCK_LEVELDB'
-
 let loaded: Loaded | undefined
 
 /**
- * Loads the binary that the environment variable `QUORATE_LEVELDB` names, or else the best one. It warns if that is
- * the stock one.
+ * Loads quorate's build, or the stock binary if the environment variable `QUORATE_LEVELDB` is `stock`.
  *
  * @throws InvalidArgumentError; QuorateError `NOT_INSTALLED`
  */
 export async function loadBinding(): Promise<Loaded> {
   if (loaded !== undefined) return loaded
-  const wanted = process.env['QUORATE_LEVELDB'] || undefined
-  if (wanted !== undefined && wanted !== 'quorate' && wanted !== 'stock')
+  const wanted = process.env['QUORATE_LEVELDB'] || 'quorate'
+  if (wanted !== 'quorate' && wanted !== 'stock')
     throw new InvalidArgumentError(`Expected QUORATE_LEVELDB to be "quorate" or "stock", got "${wanted}"`)
-  const own = wanted === 'stock' ? 'QUORATE_LEVELDB is "stock"' : loadOwn()
-  if (typeof own !== 'string') loaded = { binding: own, leveldb: { build: 'quorate' } }
-  else if (wanted === 'quorate')
-    throw new QuorateError('NOT_INSTALLED', `QUORATE_LEVELDB is "quorate", but ${own}`, false)
-  else loaded = { binding: (await importStock()).default, leveldb: { build: 'stock', reason: own } }
+  loaded =
+    wanted === 'stock'
+      ? { binding: (await importStock()).default, leveldb: { build: 'stock', reason: 'QUORATE_LEVELDB is "stock"' } }
+      : { binding: loadOwn(), leveldb: { build: 'quorate' } }
   if (loaded.binding.crc32 !== undefined) useCrc32(loaded.binding.crc32)
   loaded.binding.set_cacheable_bytes?.(availableResources().memoryBytes / 4)
-  if (typeof own === 'string' && wanted === undefined)
-    warnOnce(
-      stockWarningCode,
-      `the stock LevelDB runs, so a damaged file can cause a wrong read or abort the process: ${own}`,
-      'Set the environment variable QUORATE_LEVELDB to "stock" to accept that without this warning.',
-    )
   return loaded
 }
 
-/** Returns quorate's build, or the reason why it cannot run. */
-function loadOwn(): Binding | string {
+function loadOwn(): Binding {
   const target = `${process.platform}-${process.arch}${isMusl() ? '-musl' : ''}`
-  const remedy = process.platform === 'win32' ? '' : '; run "npx quorate compile" and restart'
+  const path = fileURLToPath(packageFileUrl(`dist/native/${target}.node`))
   try {
-    const path = fileURLToPath(packageFileUrl(`dist/native/${target}.node`))
-    return existsSync(path) ? requireDependency<Binding>(path) : `quorate has no binary for ${target}${remedy}`
-  } catch (error) {
-    return `quorate's binary for ${target} does not load (${messageOf(error)})${remedy}`
+    return requireDependency<Binding>(path)
+  } catch (cause) {
+    const problem = existsSync(path) ? `does not load (${messageOf(cause)})` : `is missing (${path})`
+    const remedy =
+      process.platform === 'win32'
+        ? 'It cannot be compiled on Windows, so'
+        : 'Run "npx quorate compile", and leave quorate out of the bundle if there is one. Or'
+    throw new QuorateError(
+      'NOT_INSTALLED',
+      `quorate's build of LevelDB for ${target} ${problem}. ${remedy} set QUORATE_LEVELDB=stock to accept the stock LevelDB, in which a damaged file can cause a wrong read`,
+      false,
+      { cause },
+    )
   }
 }
 

@@ -7,6 +7,7 @@
 import { existsSync, mkdirSync, realpathSync } from 'node:fs'
 import { stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
+import { messageOf } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
 
 /**
@@ -21,20 +22,25 @@ export function createPrivateDirectory(path: string): string | undefined {
 }
 
 /**
- * Syncs a directory and all its ancestors on the same file system, as far as permissions allow. Any of them may be new,
- * even if this process did not create it: a deployment script or an interrupted start may have.
+ * Syncs a directory, and its ancestors on the same file system as far as permissions allow. Any of them may be new, even
+ * if this process did not create it: a deployment script or an interrupted start may have.
  */
 export async function syncWithAncestors(directory: string): Promise<void> {
   const { dev } = await stat(directory)
-  for (let path = realpathSync(directory); ; path = dirname(path)) {
+  let path = realpathSync(directory)
+  await syncPath(path).catch((cause: unknown) => {
+    const remedy = 'use a file system and permissions that allow fsync on a directory'
+    throw new Error(`the directory cannot be flushed (${messageOf(cause)}): ${remedy}`, { cause })
+  })
+  while (path !== dirname(path)) {
+    path = dirname(path)
+    if ((await stat(path).catch(ignoreRefusal))?.dev !== dev) return
     await syncPath(path).catch(ignoreRefusal)
-    const parent = await stat(dirname(path)).catch(ignoreRefusal)
-    if (path === dirname(path) || parent?.dev !== dev) return
   }
 }
 
-/** The last two come from the permission models of Node.js and Deno. */
-const refusals = ['EACCES', 'EPERM', 'ERR_ACCESS_DENIED', 'NotCapable']
+/** The last one comes from the permissions of Deno. */
+const refusals = ['EACCES', 'EPERM', 'NotCapable']
 
 function ignoreRefusal(error: NodeJS.ErrnoException): undefined {
   if (!refusals.includes(error.code ?? error.name)) throw error

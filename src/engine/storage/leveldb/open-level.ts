@@ -2,8 +2,10 @@
  * Opens a real LevelDB as a `Database`, behind the read-write lock. It also converts LevelDB's errors
  * to QuorateErrors that name the directory.
  */
-import { readdir, statfs } from 'node:fs/promises'
+
+import { readdir } from 'node:fs/promises'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { spaceOf } from '../../../base/file-system-space.js'
 import { availableResources } from '../../../base/resources.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import { checkBeforeOpen } from './corruption/before-open.js'
@@ -119,10 +121,7 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
         getSync: checkpoint.getSync,
         iterate: checkpoint.iterate,
         verifyFiles: (pace, range) => verifyFiles(to, pace, range),
-        diskSpace: async () => {
-          const { bavail, blocks, bsize } = await statfs(to)
-          return { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
-        },
+        diskSpace: () => spaceOf(to),
         close: async () => {
           await checkpoint.close()
           await removeCheckpoint(to)

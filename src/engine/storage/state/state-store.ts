@@ -12,6 +12,7 @@
  *    only its followers have stored, and a node whose log ends before its state could not restart.
  * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
  *    Only a flush that waits for disk space is overtaken by an install, which frees space, and is then withdrawn.
+ *    Such a flush causes no backpressure, because reads would wait for the entries that are not applied.
  * 6. A Raft snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only
  *    if it is ahead of the state. The state never moves backwards, except to repair it.
  */
@@ -41,7 +42,7 @@ const bytesPerSlice = 256 * 1024
  */
 const largeRecordBytes = 4096
 
-/** Ends a flush of a state that a Raft snapshot has replaced. */
+/** Ends a flush that waits for disk space, and has written nothing. */
 class FlushWithdrawn extends Error {}
 
 /** The owner of a state store. It provides the store's inputs and receives its events. */
@@ -54,6 +55,11 @@ export interface StateOwner {
   beforeFlush(): void
   /** Called after a flush. The log up to `flushedIndex` is no longer needed. */
   onFlushed(): void
+  /**
+   * If this is present, a flush never waits for disk space. The state returns to the previous flush instead, and this
+   * is called before anything is read from it.
+   */
+  onReverted?(): void
   /** Called when a flush or another write fails. The contents of the disk are unknown, so the group must stop. */
   onFailure(error: unknown): void
   /** Called when a read finds the database corrupt, before the reader gets the error. */
@@ -93,6 +99,8 @@ export class StateStore {
   #installing: Promise<void> | null = null
   /** Set by an install, and called repeatedly while the flush in flight waits for disk space. */
   #onFlushWaiting: (() => void) | null = null
+  /** Resolves when the flush in flight ends or begins to wait for disk space, and is null from then on. */
+  #progress: PromiseWithResolvers<void> | null = null
   #cancelTimer: (() => void) | null = null
   /** A flush is due, and starts as soon as it is allowed to. */
   #due = false
@@ -141,7 +149,12 @@ export class StateStore {
    * Raft snapshot is being installed.
    */
   get congested(): boolean {
-    return this.#installing !== null || (this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes)
+    return this.#installing !== null || (this.#progress !== null && this.#unflushedBytes > 2 * this.#options.flushBytes)
+  }
+
+  /** Resolves when `congested` may have ended. */
+  async relieved(): Promise<void> {
+    await (this.#installing ?? this.#progress?.promise)
   }
 
   get #unflushedBytes(): number {
@@ -346,18 +359,51 @@ export class StateStore {
     } catch (error) {
       return this.#fail(error)
     }
+    this.#progress = Promise.withResolvers()
     this.#flushing = this.#flush(this.#table.freeze(), this.#appliedIndex).then(
       () => this.#finishFlush(),
       (error: unknown) => {
         this.#flushing = null
+        this.#endProgress()
         if (!(error instanceof FlushWithdrawn)) this.#fail(error)
+        else if (this.#options.owner.onReverted !== undefined) this.#revert()
       },
     )
+  }
+
+  #endProgress(): void {
+    this.#progress?.resolve()
+    this.#progress = null
+  }
+
+  #whileFlushWaits(): void {
+    if (this.#options.owner.onReverted !== undefined) throw new FlushWithdrawn('The disk has no space for the flush')
+    this.#endProgress()
+    this.#onFlushWaiting?.()
+  }
+
+  #revert(): void {
+    this.#restartAt(this.#flushedIndex)
+    try {
+      this.#options.owner.onReverted!()
+    } catch (error) {
+      this.#fail(error)
+    }
+  }
+
+  /** Forgets everything in memory. The database holds the state at `index`. */
+  #restartAt(index: number): void {
+    this.#table = new RecordTable(this.#options.cacheBytes)
+    for (const changed of this.#trackers ?? []) changed.isInvalidated = true
+    this.#appliedIndex = this.#flushedIndex = index
+    this.#due = false
+    this.#stopTimer()
   }
 
   /** Nothing awaits a background flush, so an error must reach the owner instead of rejecting the flush's promise. */
   #finishFlush(): void {
     this.#flushing = null
+    this.#endProgress()
     try {
       this.#options.owner.onFlushed()
     } catch (error) {
@@ -385,7 +431,7 @@ export class StateStore {
     }
     batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
     this.assertLogged(appliedIndex)
-    await batch.write(() => this.#onFlushWaiting?.())
+    await batch.write(() => this.#whileFlushWaits())
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
     for (let slice = 0; this.#table.shrink(); slice++)
@@ -444,11 +490,7 @@ export class StateStore {
         await this.#areas.commitStaged(index, origin)
         if (this.#flushing !== null) await this.#withdrawFlush()
         this.#areas.swap()
-        this.#table = new RecordTable(this.#options.cacheBytes)
-        for (const changed of this.#trackers ?? []) changed.isInvalidated = true
-        this.#appliedIndex = this.#flushedIndex = index
-        this.#due = false
-        this.#stopTimer()
+        this.#restartAt(index)
         onInstalled()
       }
       return isAhead

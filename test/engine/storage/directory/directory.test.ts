@@ -28,7 +28,6 @@ import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { notRun } from '../../../support/not-run.js'
 import { newSeed } from '../../../support/seed.js'
-import { withWarnings } from '../../../support/warnings.js'
 import { lockMethods, Opener, withOpener } from '../../support/opener.js'
 
 const openAlone = (location: string) =>
@@ -256,16 +255,12 @@ describe('a data directory on a machine without the native lock addon', () => {
     })
   })
 
-  it('is locked only within its own thread if `flock` is missing too', () =>
+  it('does not open if `flock` is missing too', () =>
     withTempDirectory(async (location) => {
-      const directory = await openBare(location, undefined, lockMethods.table)
-      expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.table))).to.equal('FOLDER_IN_USE')
-      await withOpener(Opener.process(), async (other) => expect(await other.open(location, 'table')).to.equal('open'))
-      await directory.close()
-      await withWarnings('QUORATE_DIRECTORY_LOCK', async (messages) => {
-        expect(await outcomeOf(openBare(location, undefined, lockMethods.table))).to.equal('open')
-        expect(messages).to.have.length(1)
-      })
+      expect(await failureOf(openBare(location, undefined, lockMethods.none)))
+        .to.include({ code: 'OPEN_FAILED' })
+        .and.to.have.property('message')
+        .that.matches(/cannot be locked.*symbol not found.*ENOENT.*install `flock`/)
     }))
 })
 

@@ -1,5 +1,6 @@
 /** Tests how writes wait for disk space, on a simulated volume, and the ballast. */
-import { readFileSync, writeFileSync } from 'node:fs'
+import { promises, readFileSync, writeFileSync } from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
@@ -15,6 +16,7 @@ import { StagingRoom } from '../../../../src/engine/staging-room.js'
 import { Ballast, measureNeeds } from '../../../../src/engine/storage/directory/ballast.js'
 import { fitDatabase, fitOptions } from '../../../../src/engine/storage/directory/fitted-database.js'
 import { SpaceKeeper } from '../../../../src/engine/storage/directory/space-keeper.js'
+import { checkFreeSpace } from '../../../../src/engine/storage/directory/upgrade.js'
 import { Volume } from '../../../../src/engine/storage/directory/volume.js'
 import { type Database, readPage } from '../../../../src/engine/storage/leveldb/database.js'
 import { appliedKey } from '../../../../src/engine/storage/state/state-capture.js'
@@ -47,6 +49,21 @@ function put(database: Database, bytes: number): Promise<void> {
 }
 
 describe('Volume', () => {
+  it('counts blocks by their size, and not by the size of a transfer, which is larger on virtiofs', () =>
+    withTempDirectory(async (directory) => {
+      const { statfs } = promises
+      const figures = { type: 0x65735546, bsize: mebibyte, frsize: 4096, blocks: 2560, bfree: 256, bavail: 256 }
+      Object.assign(promises, { statfs: async () => figures })
+      syncBuiltinESMExports()
+      try {
+        expect(await Volume.of(directory)).to.include({ freeBytes: mebibyte, totalBytes: 10 * mebibyte })
+        expect(await failureOf(checkFreeSpace(directory, 2 * mebibyte))).to.include({ code: 'OPEN_FAILED' })
+      } finally {
+        Object.assign(promises, { statfs })
+        syncBuiltinESMExports()
+      }
+    }))
+
   it('is measured less often the more space it has', async () => {
     for (const [freeBytes, afterMs] of [
       [50 * mebibyte, 20],
@@ -149,7 +166,12 @@ describe('a state whose flush waits for space', () => {
       })
       store.set('old', { sizeBytes: mebibyte, encode: (writer) => void writer.raw(Buffer.alloc(mebibyte)) })
       store.advance(1)
+      store.set('next', { sizeBytes: 10, encode: () => {} })
+      expect(store.congested).to.equal(true)
+      const relieved = store.relieved()
       await runtime.advance(1000)
+      await relieved
+      expect(store.congested, 'reads would wait for the entries that are not applied').to.equal(false)
       await store.stage([[Buffer.from(appliedKey, 'latin1'), Buffer.of(0, 0, 0, 0, 0, 0, 0, stagedIndex)]])
       const installed = failureOf(store.install(9, key, () => {}))
       await runtime.advance(1000)
@@ -162,6 +184,22 @@ describe('a state whose flush waits for space', () => {
 })
 
 describe('LogGate', () => {
+  it('lets each group write a little in each term, whatever the others wait for', () => {
+    const gate = new LogGate(simulate(0).space, () => {})
+    const offers = [
+      [1, 7, 4000],
+      [1, 7, 100],
+      [2, 7, 100],
+      [1, 8, 100],
+    ] as const
+    expect(offers.map(([group, term, bytes]) => gate.admitsAlone(group, term, bytes))).to.deep.equal([
+      true,
+      false,
+      true,
+      true,
+    ])
+  })
+
   it('admits a small allowance on a full disk, and then takes no entries until there is space', async () => {
     const { runtime, disk, space } = simulate(0)
     let admitted = 0

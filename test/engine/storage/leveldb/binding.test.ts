@@ -69,43 +69,33 @@ describe("the choice of LevelDB's binary", () => {
       expect(await visit(location, { QUORATE_LEVELDB: 'own' })).to.include({ code: 'INVALID_ARGUMENT' })
     }))
 
-  it('causes one warning if it is the stock one, unless the user has made it', () =>
-    withTempDirectory(async (directory) => {
-      const copy = await copyWithoutBinary(directory)
-      const warningsOf = async (from: string, env: NodeJS.ProcessEnv) => {
-        const program = `
-          const { tcp } = await import('${pathToFileURL(join(from, 'dist/bundle/transport/tcp.js'))}')
-          const { openLocal, openNode } = await import('${pathToFileURL(join(from, 'dist/bundle/index.js'))}')
-          const open = (name) => openLocal({ location: ${JSON.stringify(directory)} + '/' + name })
-          const location = ${JSON.stringify(join(directory, 'member'))}
-          const member = openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true })
-          for (const store of await Promise.all([open('a'), open('b'), member])) await store.close()`
-        return (await run(['--input-type=module', '--eval', program], env)).stderr.match(
-          /QUORATE_STOCK_LEVELDB.*compile/g,
-        )
-      }
-      expect(await warningsOf(copy, {})).to.have.length(1)
-      expect(await warningsOf(copy, { QUORATE_LEVELDB: 'stock' })).to.equal(null)
-      expect(await warningsOf(root, {})).to.equal(null)
-    }))
-
-  it('is the stock one if there is no compiler, or if the binary does not load, unless the user forbids that', () =>
+  it('refuses both kinds of store, with both remedies, if the binary is missing or does not load', () =>
     withTempDirectory(async (directory) => {
       const [location, copy] = [join(directory, 'data'), await copyWithoutBinary(directory)]
       const withoutCompiler = { CXX: join(directory, 'missing') }
       const { stderr } = await run([join(copy, 'scripts/native.mjs')], withoutCompiler)
-      expect(stderr).to.match(/stock LevelDB.*was not found/)
+      expect(stderr).to.match(/QUORATE_LEVELDB=stock.*was not found/)
       const command = run([join(copy, 'dist/bundle/command/main.js'), 'compile'], withoutCompiler)
       expect(await failureOf(command))
         .to.have.property('stderr')
         .that.includes('was not found')
-      expect((await visit(location, {}, copy)).reason).to.match(/has no binary.*quorate compile/)
-      expect(await visit(location, { QUORATE_LEVELDB: 'quorate' }, copy)).to.include({ code: 'NOT_INSTALLED' })
 
+      const local = `
+        const { openLocal } = await import('${pathToFileURL(join(copy, 'dist/bundle/index.js'))}')
+        const report = ({ code, message }) => console.log(JSON.stringify({ code, message }))
+        await openLocal({ location: ${JSON.stringify(location)} }).then((store) => store.close(), report)`
+      const expectRefusals = async (problem: string) => {
+        const ofLocal = JSON.parse((await run(['--input-type=module', '--eval', local], {})).stdout)
+        for (const { code, message } of [ofLocal, await visit(location, {}, copy)])
+          expect(`${code} ${message}`).to.match(RegExp(`^NOT_INSTALLED .*${problem}.*quorate compile.*LEVELDB=stock`))
+      }
+      await expectRefusals('is missing')
       await mkdir(join(copy, 'dist/native'), { recursive: true })
       for (const name of await readdir(join(root, 'dist/native')))
         await writeFile(join(copy, 'dist/native', name), 'text')
-      expect(await visit(location, {}, copy)).to.include({ version: 2, build: 'stock' })
+      await expectRefusals('does not load')
+      expect(await readdir(directory)).to.deep.equal(['package'])
+      expect(await visit(location, { QUORATE_LEVELDB: 'stock' }, copy)).to.include({ version: 1, build: 'stock' })
     }))
 })
 

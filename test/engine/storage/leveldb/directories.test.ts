@@ -102,7 +102,16 @@ describe('a new data directory', () => {
     expectDurable('local')
   })
 
-  for (const code of ['EACCES', 'ERR_ACCESS_DENIED'])
+  it("does not open if the database's own directory refuses the sync", async () => {
+    root = join(location, 'local')
+    rootError = 'EACCES'
+    fs.mkdirSync(root, { recursive: true })
+    const error = await failureOf(createLocal())
+    root = join(location, '../../..')
+    expect(error).to.include({ code: 'OPEN_FAILED' }).and.to.have.property('message').that.includes('cannot be flushed')
+  })
+
+  for (const code of ['EACCES', 'NotCapable'])
     it(`opens below an ancestor that refuses the sync with ${code}`, async () => {
       rootError = code
       await createLocal()
