@@ -27,6 +27,7 @@ import {
   type PlannedStep,
 } from './planned-events.js'
 import { type QueuePlan, randomQueue } from './queue-plan.js'
+import { planRestartTrials, type RestartTrial } from './restart-plan.js'
 import { type RevertTrial, randomRevertTrials } from './revert-plan.js'
 import { randomStopTrials, type StopTrial } from './stop-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
@@ -164,6 +165,7 @@ export interface NodePlan extends QueuePlan, IndexPlan {
   /** These run in turn, after the healing phase. */
   readonly revertTrials?: readonly RevertTrial[]
   readonly identityTrials?: readonly IdentityTrial[]
+  readonly restartTrials?: readonly RestartTrial[]
   /**
    * If true, initial members restart with an edited bootstrap list, whether or not the original list has bootstrapped
    * the cluster.
@@ -280,6 +282,7 @@ export function generateNodePlan(seed: number): NodePlan {
     stopTrials: randomStopTrials(shape),
     revertTrials: randomRevertTrials(seed),
     identityTrials: planIdentityTrials(seed),
+    restartTrials: planRestartTrials(seed),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
     comparisons: generateComparisons(shape),

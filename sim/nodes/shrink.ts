@@ -55,6 +55,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
     await attempt({ ...best, faults: best.faults.filter((fault) => fault.kind !== kind) })
   await minimise('stopTrials')
   await minimise('revertTrials')
+  await minimise('restartTrials')
   await minimise('operations')
   await minimise('transactions')
   await minimise('faults')
@@ -90,6 +91,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
       | 'faults'
       | 'stopTrials'
       | 'revertTrials'
+      | 'restartTrials'
       | 'operations'
       | 'transactions'
       | 'locks'

@@ -60,6 +60,10 @@ export class SimulatedNode {
   isRetired = false
   /** If true, each incarnation has a different address. */
   changesAddress = false
+  /** The address to which an operator has moved the node. */
+  movedTo: Address | undefined
+  /** If there are any, they replace the seeds of the plan. */
+  seeds: readonly Address[] = []
 
   constructor(
     environment: NodeEnvironment,
@@ -84,6 +88,7 @@ export class SimulatedNode {
   }
 
   get address(): Address {
+    if (this.movedTo !== undefined) return this.movedTo
     return this.changesAddress && this.incarnation > 1 ? `sim-${this.name}@${this.incarnation}` : `sim-${this.name}`
   }
 
@@ -138,6 +143,7 @@ export class SimulatedNode {
     process.complete(0, () => {
       const opening = openNode({
         ...this.#environment.options(this),
+        ...(this.seeds.length > 0 && { seeds: this.seeds }),
         transport: network.transport(this.address, process),
         runtime: process,
         ...(this.role === 'member'

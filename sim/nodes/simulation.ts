@@ -43,6 +43,7 @@ import { NodeHealing } from './healing.js'
 import { IdentityTrials } from './identity-trials.js'
 import { healthyNetwork, SimulatedNetwork } from './network.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
+import { RestartTrials } from './restart-trials.js'
 import { RevertTrials } from './revert-trials.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
@@ -314,6 +315,7 @@ class NodeSimulation {
     }).run()
     await this.#reverts.run()
     await identities.run()
+    await new RestartTrials(this).run()
   }
 }
 

@@ -117,7 +117,11 @@ export class NodeHealth implements Health {
   facts(): NodeFacts {
     const { nodeId: id, runtime, router, transport, notices, links, member, runningJobs, thread } = this.#options
     const { map } = router
-    const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
+    const groups = (member?.engine.status() ?? []).map((status) => ({
+      ...status,
+      wanted: map.replicas,
+      ...member?.readiness.lagOf(status.group),
+    }))
     const waitingFor = member?.bootstrapper.waitingFor ?? []
     const clusterId = member?.bootstrapper.clusterId ?? map.clusterId
     return {
@@ -182,11 +186,11 @@ export class NodeHealth implements Health {
   }
 
   #cutOff(): Pick<NodeFacts, 'isCutOff' | 'unreachable'> {
-    const { nodeId, router, notices } = this.#options
+    const { nodeId, router, links } = this.#options
     const unreachable = []
     for (const { id } of router.map.nodes) {
       if (id === nodeId) continue
-      const reason = notices.disconnectReason(id)
+      const reason = links.whyUnreachable(id)
       if (reason === undefined) return {}
       unreachable.push({ id, reason })
     }

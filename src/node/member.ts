@@ -347,7 +347,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   })
   const checkState = new CheckState({ ...context, client, readLocal })
   new RepairService(context)
-  const readiness = new Readiness(context)
+  const readiness = new Readiness(context, guards.clones)
   const archiver = settings.createArchiver?.(archivedMember(context, client))
   const guarding: IndexGuarding = new IndexGuarding({ runtime, router, host, keeper, kv: client })
   const controllers = [

@@ -41,8 +41,9 @@ export function watchPeers(messenger: RequestMessenger, router: Router, notices:
     if (peer === undefined) return
     if (state === 'lost') {
       notices.reportDisconnected(peer, address, reason)
+      // The links come first, because the router may switch to the node's other address.
+      links.onLost(peer, address, reason)
       router.recordLoss(peer, address)
-      links.onLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
     } else {
       notices.reportConnected(peer, address)
       links.onConnected(peer)

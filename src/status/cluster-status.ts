@@ -24,6 +24,7 @@ import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
 import { spaceWarnings } from './disk-space.js'
 import {
+  copyWarnings,
   describeDrain,
   describeLeaderless,
   describeRestore,
@@ -255,7 +256,7 @@ function healthOfGroup(
   const responds = (voter: NodeId): boolean => {
     const entry = nodes.find(({ id }) => id === voter)
     const isUnknown = entry === undefined || entry.isForbidden
-    if (entry?.status?.catchingUp?.includes(group)) return false
+    if (entry?.status?.catchingUp?.includes(group) || leader.behind?.includes(voter)) return false
     // The new replica of a node that lost its disk knows no voters yet, while the leader still counts the old one.
     return (
       isUnknown || running.some(({ node, voters, canWrite }) => node === voter && canWrite && voters.includes(voter))
@@ -300,7 +301,12 @@ function findingsOfCluster(
         ...archiveProblems(status.archive),
       ]
       problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
-      const texts = [...certificateWarnings(status.certificates), ...storageWarnings(status), ...spaceWarnings(status)]
+      const texts = [
+        ...copyWarnings(status),
+        ...certificateWarnings(status.certificates),
+        ...storageWarnings(status),
+        ...spaceWarnings(status),
+      ]
       warnings.push(...texts.map((text) => `${id}: ${text}`))
     }
   }
@@ -330,12 +336,13 @@ function findingsOfCluster(
 
 /** Describes a node's state in a few words, for the status page and the command line. */
 export function describeNode({ status, isForbidden, drain }: NodeEntry): string {
+  const isCatchingUp = status !== null && (status.catchingUp?.length || copyWarnings(status).length)
   return [
     status?.state ?? (isForbidden ? 'no permission to ask' : 'does not respond'),
     ...(drain === undefined ? [] : [drain]),
     ...(status?.failure && status.failureScope !== 'replica' ? ['failed'] : []),
     ...(status?.diskFault ? [`disk ${status.diskFault}`] : []),
-    ...(status?.catchingUp?.length && !status.diskFault && !status.failedReplicas?.length ? ['catching up'] : []),
+    ...(isCatchingUp && !status?.diskFault && !status?.failedReplicas?.length ? ['catching up'] : []),
     ...(status?.failedReplicas?.some(({ isLastCopy }) => !isLastCopy) ? ['replacing a corrupt replica'] : []),
     ...(status?.failedReplicas?.some(({ isLastCopy }) => isLastCopy) ? ['holds a corrupt last copy'] : []),
   ].join(', ')

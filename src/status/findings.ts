@@ -88,11 +88,23 @@ export function describeDrain(drain: DrainState): string {
     : 'the node is drained: it holds no replicas until it is undrained'
 }
 
+/** Describes the replicas that are being filled although no group counts on them yet, as in rebalancing. */
+export function copyWarnings(facts: Pick<NodeFacts, 'id' | 'groups' | 'catchingUp' | 'failedReplicas'>): string[] {
+  const { id, groups, catchingUp = [], failedReplicas = [] } = facts
+  const explained = [...catchingUp, ...failedReplicas.map(({ group }) => group)]
+  const copied = groups
+    .filter(({ receiving, learners, isStopped }) => !isStopped && (receiving || learners.includes(id)))
+    .map(({ group }) => group)
+    .filter((group) => !explained.includes(group))
+  return copied.length === 0 ? [] : [`the node is catching up in the background: it is copying ${nameGroups(copied)}`]
+}
+
 /** Returns the warnings that concern this node only. */
 export function ownWarnings(facts: NodeFacts): string[] {
   const { drain, certificates } = facts
   return [
     ...(drain === undefined ? [] : [describeDrain(drain)]),
+    ...copyWarnings(facts),
     ...certificateWarnings(certificates),
     ...storageWarnings(facts),
     ...spaceWarnings(facts),
@@ -150,11 +162,12 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
   }
 }
 
-/** Describes the groups that this node leads and that have fewer responding replicas than they could have. */
+/** Describes the groups that this node leads and that have fewer responding and current replicas than they could have. */
 function missingReplicas({ groups }: NodeFacts, eligibleNodes: number): string[] {
-  return groups.flatMap(({ group, live, wanted, silent, learners, stalled = [] }) => {
+  return groups.flatMap(({ group, live, wanted, silent, learners, stalled = [], behind = [] }) => {
     const possible = Math.min(wanted, eligibleNodes)
-    if (live === null || (live >= possible && silent.length === 0)) return []
+    const lagging = behind.filter((node) => !learners.includes(node) && !silent.includes(node))
+    if (live === null || (live >= possible && silent.length + lagging.length === 0)) return []
     // A node that is both a silent voter and a learner responds: its new replica is replacing its old one.
     const lost = silent.filter((node) => !learners.includes(node) && !stalled.includes(node))
     const describe = (nodes: readonly string[], singular: string, plural: string) =>
@@ -163,8 +176,10 @@ function missingReplicas({ groups }: NodeFacts, eligibleNodes: number): string[]
       ...describe(lost, 'does not respond', 'do not respond'),
       ...describe(stalled, 'acknowledges no writes', 'acknowledge no writes'),
     ]
-    const causes = faults.length > 0 ? faults : describe(learners, 'is catching up', 'are catching up')
+    const causes = [...faults, ...describe([...lagging, ...learners], 'is catching up', 'are catching up')]
     const reason = causes.join(', and ') || 'a replica is about to be added'
-    return [`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`]
+    return [
+      `group ${group} has ${live - lagging.length} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`,
+    ]
   })
 }

@@ -103,9 +103,10 @@ export interface NodeStatus {
   readonly waitingFor?: readonly AwaitedFounder[]
   /**
    * The replicas on this node, with the replication of their groups: `live` of the `voters` are responding, and
-   * `wanted` is the target number of replicas.
+   * `wanted` is the target number of replicas. On the leader, `behind` names the responding voters that lack a write
+   * from more than five seconds ago, if there are any.
    */
-  readonly groups: readonly (GroupStatus & { readonly wanted: number })[]
+  readonly groups: readonly (GroupStatus & { readonly wanted: number; readonly behind?: readonly string[] })[]
   /** The running jobs that were started on this node. */
   readonly jobs: readonly JobStatus[]
   /** The last 20 warnings and errors of this node, oldest first. */

@@ -123,11 +123,6 @@ export class Notices {
     this.report('warn', `lost the connection to ${peer} at ${address}: ${reason}`, { code: 'PEER_LOST', peer })
   }
 
-  /** Returns why a peer is unreachable; undefined unless that was the last report about it. */
-  disconnectReason(peer: string): string | undefined {
-    return this.#disconnectReasons.get(peer)
-  }
-
   /** Reports that the node has failed, or only its replica of `corruptGroup`. */
   reportFailure(error: unknown, corruptGroup?: number): void {
     if (corruptGroup === undefined)

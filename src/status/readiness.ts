@@ -10,17 +10,21 @@
  * 3. The wait ends if the node is neither a voter nor a successor. Otherwise it ends when this incarnation is a voter
  *    in a committed configuration, and has stored and applied what the leader had a moment ago.
  * 4. Nothing depends on another node's readiness, so a cold start cannot deadlock.
+ * 5. A node that may be a clone ends no wait unless all its peers are down. It can then be ready only as the sole voter
+ *    of its groups, because any other group needs a leader's response. If a peer ignores it, it waits again.
  */
 import { inBackground } from '../base/background.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
 import { proportionalDelay } from '../base/retry.js'
+import type { CloneGuard } from '../cluster/bootstrap/clone-guard.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { Controller } from '../cluster/membership.js'
 import { type PeerReplica, statusQuery } from '../cluster/peer-status.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { Replica } from '../engine/replica.js'
 import { askNode } from '../transport/rpc/node-context.js'
+import { LagWatch } from './lag-watch.js'
 import type { NodeStatus } from './node-status.js'
 
 /** An awaited group. */
@@ -51,6 +55,8 @@ const transitionTimeouts = 5
 
 export class Readiness implements Controller {
   readonly #context: MemberContext
+  readonly #clones: CloneGuard
+  readonly #lag: LagWatch
   readonly #loop: ControlLoop
   readonly #waits = new Map<number, Wait>()
   readonly #asking = new Set<NodeId>()
@@ -59,8 +65,10 @@ export class Readiness implements Controller {
   #inherited: readonly number[] = []
   #isStarted = false
 
-  constructor(context: MemberContext) {
+  constructor(context: MemberContext, clones: CloneGuard) {
     this.#context = context
+    this.#clones = clones
+    this.#lag = new LagWatch(context.runtime)
     this.#loop = new ControlLoop(context.runtime, () => this.#poll())
   }
 
@@ -95,6 +103,13 @@ export class Readiness implements Controller {
     }
   }
 
+  /** Names the voters that are far behind in a group that this node leads. */
+  lagOf(group: number): Pick<NodeStatus['groups'][number], 'behind'> {
+    const replica = this.#context.host.replica(group)
+    const behind = replica === undefined ? [] : this.#lag.behind(replica)
+    return behind.length === 0 ? {} : { behind }
+  }
+
   #isInTransition(replica: Replica): boolean {
     const { nodeId, runtime, router, timers } = this.#context
     const { group, leader, stopped, core, member } = replica
@@ -121,13 +136,14 @@ export class Readiness implements Controller {
     const listed = router.map.successors?.find(({ node }) => node === nodeId)?.groups ?? []
     for (const group of listed) if (!this.#inherited.includes(group)) this.#await(group)
     this.#inherited = listed
-    const hasFault = engine.disk.fault !== null
+    const { silentPeers } = this.#clones
+    const isUnfit = engine.disk.fault !== null || silentPeers === 'ignoring'
     for (const { group, core, member } of host.replicas) {
-      const isBehind = hasFault || engine.raftSnapshots.receiving(group) !== undefined
+      const isBehind = isUnfit || engine.raftSnapshots.receiving(group) !== undefined
       if (isBehind && core.configuration.voters.includes(member)) this.#await(group)
     }
     // A node that may be a clone follows its leaders, but acknowledges nothing.
-    if (hasFault || messenger.isHeld) return
+    if (isUnfit || (messenger.isHeld && silentPeers !== 'down')) return
     for (const [group, wait] of this.#waits) if (this.#isOver(group, wait)) this.#waits.delete(group)
   }
 
@@ -150,6 +166,7 @@ export class Readiness implements Controller {
   #poll(): void {
     const { nodeId, runtime, router, host } = this.#context
     this.#update()
+    this.#lag.sample(host.replicas)
     let delayMs = maxPollMs
     for (const [group, { sinceMs }] of this.#waits) {
       const replica = host.replica(group)

@@ -189,7 +189,7 @@ describe('disks that fill up', function () {
         expect(accepted * 50_000).to.be.at.least(bytes)
         await disks[0]!.fill(1000 * megabyte)
         await untilHealthy(client)
-        // A member that is catching up is no problem for the status, but cannot yet be half of a majority.
+        // The status tolerates a lag of five seconds, but such a member cannot yet be half of a majority.
         await client.cluster.checkStop('b', { wait: true, timeoutMs: 90_000 })
         await nodes[1]!.kill()
         expect(await client.kv.clear({ prefix: 'data/' })).to.equal(accepted)

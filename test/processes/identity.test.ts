@@ -102,6 +102,27 @@ describe("a member's identity", function () {
       await site.expectFailure(get, /but QUORATE_CLUSTER_ID is/, { QUORATE_CLUSTER_ID: '0123456789abcdef' })
     }))
 
+  it("keeps a sole voter unready while its address leads elsewhere, unless all peers are down", () =>
+    Site.run(async (site, a, b, elsewhere) => {
+      const first = await site.open('a', a, { bootstrap: true })
+      const peer = await site.open('b', b, { seeds: [a] })
+      await peer.ready()
+      await first.cluster.drain('b')
+      await first.cluster.checkStop('b', { wait: true })
+      await first.close()
+      const transport = tcp({ listen: elsewhere, advertise: a, secret })
+      const clone = await site.open('a', a, { transport })
+      const isKeptUnready = () => {
+        const { identityProblems, catchingUp } = clone.status()
+        return identityProblems!.length > 0 && catchingUp!.length > 0
+      }
+      await until(isKeptUnready)
+      await peer.close()
+      await clone.ready()
+      await site.open('b', b, { seeds: [a] })
+      await until(isKeptUnready)
+    }))
+
   it("does not stop a cluster that was restored under a member's id and address", () =>
     Site.run(async (site, a, b, c, elsewhere) => {
       const peer = await site.grow(a, b, c)

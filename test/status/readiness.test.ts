@@ -1,5 +1,6 @@
 /** Tests that a rollout can trust readiness, on complete nodes in simulated time. */
 import { expect } from 'chai'
+import { describeNode } from '../../src/status/cluster-status.js'
 import { notReadyReasons } from '../../src/status/findings.js'
 import { type HealthLab, healthScenario as scenario } from '../labs/support/health-lab.js'
 
@@ -149,5 +150,47 @@ describe('readiness: other members', () => {
     lab.disconnect(2)
     await lab.eventually('the leader is lost', 10_000, () => lab.status(2).groups[1]!.leader === null)
     expect(notReadyReasons(lab.status(2))).to.include('group 1 has no leader')
+  })
+})
+
+describe('the status of a member that is ready while it catches up', () => {
+  scenario('is a problem if it is a voter that reads the log after a partition', async (lab) => {
+    await lab.configure(() => ({ tuning: { maxAppendBytes: 1024, maxInflightBytes: 1024 } }))
+    await (await lab.controller()).transfer(1, 'n1')
+    lab.disconnect(2)
+    await lab.fill()
+    await lab.sleep(6000)
+    lab.disk(2).slowFactor = 500
+    lab.connect(2)
+    await lab.sleep(2000)
+    const text = 'group 1 has 2 of 3 replicas: n3 is catching up'
+    expect(lab.status(0).problems).to.deep.equal([text])
+    const { problems, groups } = await lab.clusterStatus()
+    expect(problems).to.deep.equal([`n1: ${text}`])
+    expect(groups[1]!.responding).to.deep.equal(['n1', 'n2'])
+    lab.disk(2).slowFactor = 1
+    await lab.eventually('it has caught up', 30_000, () => lab.status(0).problems.length === 0)
+  })
+
+  scenario('is no problem if it trails steady writes by a moment', async (lab) => {
+    const kv = await lab.createClient()
+    lab.disk(2).slowFactor = 500
+    for (let writes = 0; writes < 150; writes++) {
+      await kv.put('k', 'v')
+      expect(lab.status(0).problems).to.deep.equal([])
+      await lab.sleep(50)
+    }
+  })
+
+  scenario('is a warning if it gets a replica by rebalancing', async (lab) => {
+    await lab.fill()
+    const added = await lab.add()
+    await lab.eventually('the copy starts', 200_000, () => lab.status(added).groups.some(({ receiving }) => receiving))
+    const text = 'the node is catching up in the background: it is copying group 1'
+    expect(lab.status(added)).to.deep.include({ problems: [], warnings: [text] })
+    const { warnings, nodes } = await lab.clusterStatus()
+    expect(warnings).to.deep.equal([`n4: ${text}`])
+    expect(describeNode(nodes[added]!)).to.equal('member, catching up')
+    await lab.eventually('the copy ends', 60_000, () => lab.status(added).warnings!.length === 0)
   })
 })

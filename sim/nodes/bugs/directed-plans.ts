@@ -13,6 +13,7 @@ import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
 import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
+import type { RestartTrial } from '../restart-plan.js'
 import { generateRevertTrials } from '../revert-plan.js'
 import { defaultStopMix, generateStopTrials, type StopMix } from '../stop-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
@@ -132,6 +133,10 @@ function stopping(mix: Partial<StopMix>, size: Partial<NodePlan> = {}): Directio
     return { ...sized, stopTrials: generateStopTrials({ ...sized, electionTimeoutUs }, fullMix) }
   }
   return { operations: 10, duration: 2, adapt }
+}
+
+function restarting(trial: RestartTrial): Direction {
+  return { operations: 10, duration: 2, adapt: (plan) => ({ ...plan, restartTrials: [trial, trial] }) }
 }
 
 const directions = {
@@ -574,6 +579,10 @@ const directions = {
   movedAndEmptiedNodes: {
     adapt: (plan) => ({ ...plan, identityTrials: planIdentityTrials(plan.seed, ['moved', 'emptied']) }),
   },
+  /** All members but the first are drained, and stay down while it restarts. */
+  soleVoterRestarts: restarting({ drained: 0b110, late: 0b110, moves: false }),
+  /** A drained member meets the refusals of the old addresses while it connects to the new ones. */
+  allMembersMove: { ...restarting({ drained: 0b100, late: 0, moves: true }), network: { peerStates: true } },
   stopsWithHungDisks: stopping({ faults: ['hung-disk'] }),
   stopsWithCutLinks: stopping({ faults: ['bridge', 'silent-link'], delays: [0, 3] }),
   /** The new replica becomes a voter during the check, unless a disk hangs. */

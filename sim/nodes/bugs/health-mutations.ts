@@ -1,9 +1,11 @@
 /** Injected bugs in `cluster.checkStop` and in readiness. Most of them falsify what the check learns from the nodes. */
+import { CloneGuard } from '../../../src/cluster/bootstrap/clone-guard.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
 import { type PeerReplica, statusQuery } from '../../../src/cluster/peer-status.js'
 import { linkMethod } from '../../../src/cluster/survey.js'
 import { probeQuery } from '../../../src/engine/disk-watch.js'
 import { metaGroup } from '../../../src/kv/codec/command.js'
+import { Links } from '../../../src/shard/client/links.js'
 import { Readiness } from '../../../src/status/readiness.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import type { Seams } from '../seams.js'
@@ -115,6 +117,39 @@ export const healthMutations: readonly NodeMutation[] = [
           const found = facts.call(this)
           if (found.catchingUp?.length) awaited.set(this, found.catchingUp)
           return { ...found, catchingUp: awaited.get(this) ?? [] }
+        }
+      })
+    },
+  },
+  {
+    name: 'sole-voter-awaits-a-response',
+    violates: ['H5'],
+    plan: 'soleVoterRestarts',
+    description: 'A restarted member is ready only once a peer has responded, even if no group needs that peer',
+    inject: (seams) => seams.replaceGetter(CloneGuard, 'silentPeers', () => undefined),
+  },
+  {
+    name: 'cut-off-by-the-last-report',
+    violates: ['H5'],
+    plan: 'allMembersMove',
+    description: 'A peer counts as unreachable if the last report about any of its addresses was a loss',
+    inject: (seams) => {
+      const lost = new WeakMap<Links, Set<string>>()
+      seams.replace(Links, 'onLost', (onLost) => {
+        return function (node, ...rest) {
+          lost.getOrInsert(this, new Set()).add(node)
+          onLost.call(this, node, ...rest)
+        }
+      })
+      seams.replace(Links, 'onConnected', (onConnected) => {
+        return function (node) {
+          lost.get(this)?.delete(node)
+          onConnected.call(this, node)
+        }
+      })
+      seams.replace(Links, 'whyUnreachable', () => {
+        return function (node) {
+          return lost.get(this)?.has(node) ? 'it was lost' : undefined
         }
       })
     },

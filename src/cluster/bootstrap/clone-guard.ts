@@ -9,6 +9,7 @@
  * 3. One peer's response is enough to end the hold, and held nodes respond, so the check needs no quorum.
  * 4. A directory that was refused away from its last address opens only there, because a supervisor restarts a clone
  *    until its original is down for a moment.
+ * 5. Silence never ends the hold of a member that has peers. It only lets a member that needs no peer become ready.
  */
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
@@ -43,6 +44,8 @@ interface Search {
   readonly listed: Set<Address>
   /** The peers that have made contact since the last round. */
   readonly callers: Set<Address>
+  /** The addresses at which the last request timed out over a connection that lasted. */
+  readonly ignoring: Set<Address>
   firstResponseMs?: number
   /** The number of twins whose map is awaited. */
   suspects: number
@@ -102,14 +105,28 @@ export class CloneGuard {
     return this.#ended.promise
   }
 
-  /** Describes a hold that lasts because no peer responds. */
-  problems(): string[] {
+  get #requestTimeoutMs(): number {
+    return 3 * this.#witness.probeTimeoutMs
+  }
+
+  /**
+   * Says why a hold lasts, once no peer has responded for long. They are `ignoring` this node if one is connected, which
+   * is what a clone sees that advertises its original's address. Otherwise they are `down`, as far as anyone can tell.
+   */
+  get silentPeers(): 'down' | 'ignoring' | undefined {
     const { runtime, messenger } = this.#options
     const search = this.#search
-    if (search === undefined || search.firstResponseMs !== undefined || !messenger.hasJoined) return []
-    if (runtime.nowMs() - search.startedMs < maxSilenceMs) return []
+    if (search === undefined || search.firstResponseMs !== undefined || !messenger.hasJoined) return undefined
+    // A request that was sent after the first connection must have had the time to fail.
+    if (runtime.nowMs() - search.startedMs < Math.max(maxSilenceMs, 2 * this.#requestTimeoutMs)) return undefined
+    return search.ignoring.size > 0 ? 'ignoring' : 'down'
+  }
+
+  /** Describes a hold that lasts because no peer responds. */
+  problems(): string[] {
+    if (this.silentPeers === undefined) return []
     return [
-      `no member has responded since this node started; if they are running, check that ${messenger.address} leads to this process, and not to another one with the same data`,
+      `no member has responded since this node started; start or remove the others, or if they are running, check that ${this.#options.messenger.address} leads to this process, and not to another one with the same data`,
     ]
   }
 
@@ -160,6 +177,7 @@ export class CloneGuard {
       targets: new Map(),
       listed: new Set(),
       callers: new Set(),
+      ignoring: new Set(),
       suspects: 0,
     }
   }
@@ -195,10 +213,13 @@ export class CloneGuard {
   }
 
   async #ask(search: Search, address: Address): Promise<void> {
+    const sentMs = this.#options.runtime.nowMs()
     try {
       await this.#askPeer(search, address)
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error
+      if (error.code === 'TIMEOUT' && this.#witness.isConnectedSince(address, sentMs)) search.ignoring.add(address)
+      else search.ignoring.delete(address)
       // A node refuses requests from a peer that has its own id.
       const isTwin = error.code === 'WRONG_NODE'
       if (isTwin && search.listed.has(address)) await this.#checkTwin(search, address)
@@ -209,7 +230,7 @@ export class CloneGuard {
 
   async #askPeer(search: Search, address: Address): Promise<void> {
     const { messenger, router, runtime } = this.#options
-    const timeoutMs = 3 * this.#witness.probeTimeoutMs
+    const timeoutMs = this.#requestTimeoutMs
     const request = encodeProcess(this.#self())
     const sighting = decodeSighting(await messenger.request(address, findOriginalMethod, request, { timeoutMs }))
     if (this.#search !== search) return

@@ -42,20 +42,24 @@ export interface ProcessIdentity {
   readonly session: number
 }
 
-const maxDownAddresses = 1024
+const maxAddresses = 1024
 
 export class CloneWitness {
   readonly #context: MemberContext
   /** The addresses at which the last dial found no listener. */
   readonly #down = new Set<Address>()
+  /** By address: since when the transport has had a connection. */
+  readonly #connectedMs = new Map<Address, number>()
   /** For members of the map: the last new address that was let through. Two copies may start at the same moment. */
   readonly #newAddresses = new Map<NodeId, Address>()
 
   constructor(context: MemberContext, self: () => ProcessIdentity, onRequest: (from: Address) => void) {
     this.#context = context
-    const { engine, messenger, router } = context
-    messenger.onPeerState((address, _state, _nodeId, _reason, isDown) => {
-      if (this.#down.size >= maxDownAddresses) this.#down.clear()
+    const { engine, messenger, router, runtime } = context
+    messenger.onPeerState((address, state, _nodeId, _reason, isDown) => {
+      for (const known of [this.#down, this.#connectedMs]) if (known.size >= maxAddresses) known.clear()
+      if (state === 'lost') this.#connectedMs.delete(address)
+      else this.#connectedMs.getOrInsert(address, runtime.nowMs())
       if (isDown) this.#down.add(address)
       else this.#down.delete(address)
     })
@@ -79,6 +83,11 @@ export class CloneWitness {
   isVacant(address: Address, error: unknown): boolean {
     if (error instanceof RefusedError) return error.code === 'WRONG_CLUSTER'
     return error instanceof OwnAddressError || this.#down.has(address)
+  }
+
+  /** Whether the connection to an address has lasted since this time. */
+  isConnectedSince(address: Address, timeMs: number): boolean {
+    return (this.#connectedMs.get(address) ?? Number.POSITIVE_INFINITY) <= timeMs
   }
 
   async findOriginal(requester: ProcessIdentity, from: Address): Promise<Sighting> {

@@ -12,6 +12,7 @@
 import { ControlLoop } from '../../base/control-loop.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { Address } from '../../transport/transport.js'
 import type { Router } from '../router.js'
 
 /**
@@ -78,6 +79,8 @@ class NodeLink {
   relay: NodeId | null = null
   /** Whether the path in use has missed more rounds than its grace allows. */
   isSilent = false
+  /** Why the transport has lost the node at its current address, unless the node has replied since. */
+  lossReason: string | undefined
   /** When the current series of probes began. Null while the direct link works. */
   probingSinceMs: number | null = null
   /** When the last series ended. */
@@ -184,15 +187,23 @@ export class Links {
     link.loop.wakeWithin(0)
   }
 
-  /** Handles the transport's report that the connection to a node is lost. */
-  onLost(node: NodeId, reason: string): void {
+  /** Returns why a node is unreachable. Each loss starts probes, so this ends by itself when the node is back. */
+  whyUnreachable(node: NodeId): string | undefined {
+    return this.#links.get(node)?.lossReason
+  }
+
+  /** Handles the transport's report that a node is lost at one of its addresses, which may be a former one. */
+  onLost(node: NodeId, address: Address, reason = 'the connection was lost'): void {
+    const { localNode, router } = this.#options
     // The map may list this node at an address that it has left. Its own service is called directly, and is never lost.
-    if (node === this.#options.localNode) return
-    this.#link(node).repliedMs = Number.NEGATIVE_INFINITY
+    if (node === localNode) return
+    const lost = this.#link(node)
+    lost.repliedMs = Number.NEGATIVE_INFINITY
+    if (address === router.addressOf(node)) lost.lossReason = reason
     for (const link of this.#links.values()) {
       if ((link.relay ?? link.node) !== node) continue
       link.relay = null
-      this.#emit(link, 'lost', reason)
+      this.#emit(link, 'lost', `${address}: ${reason}`)
     }
     this.check(node, false)
   }
@@ -285,6 +296,7 @@ export class Links {
   #recordLife(link: NodeLink): void {
     link.aliveMs = this.#options.runtime.nowMs()
     link.missed = 0
+    link.lossReason = undefined
     if (!link.isSilent) return
     link.isSilent = false
     this.#emit(link, 'alive')

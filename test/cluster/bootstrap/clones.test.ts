@@ -32,6 +32,59 @@ describe('a member that may still be a clone', () => {
   })
 })
 
+describe('a sole voter', () => {
+  /** Drains `b` and `c`, and switches them off. */
+  async function shrink(lab: IdentityLab) {
+    const [a, b, c] = await lab.grow()
+    for (const { id } of [b, c]) await lab.call(a.node!.cluster.drain(id))
+    await lab.until(() => [b, c].every(({ node }) => node!.status().drain === 'drained'))
+    return [a, b.kill(), c.kill()] as const
+  }
+
+  for (const address of ['a', 'new'])
+    scenario(`is ready after a restart at the address ${address}, and says that it is alone`, async (lab) => {
+      const [a] = await shrink(lab)
+      move(a, address).start()
+      await lab.until(() => a.node !== null)
+      await lab.call(a.node!.ready({ timeoutMs: 6000 }))
+      await lab.call(a.node!.kv.put('order', 'shipped'))
+      expect(problemsOf(a)).to.include('no member has responded')
+      for (const id of ['b', 'c']) await lab.call(a.node!.cluster.remove(id))
+      await lab.until(() => problemsOf(a) === '')
+      await lab.expectServing([a])
+    })
+
+  scenario('that is a clone is unready at first, stays held, and is refused when it reaches a peer', async (lab) => {
+    const [a, b] = await shrink(lab)
+    const heal = lab.cut('copy', 'a', 'b', 'c')
+    const clone = lab.copyOf(a).start()
+    b.start()
+    await lab.sleep(4000)
+    expect(clone.node!.status().catchingUp).to.deep.equal([0, 1, 2])
+    await lab.sleep(20_000)
+    heal()
+    await expectRefused(lab, clone, a)
+    expect(b.node!.cluster.nodes().map(({ address }) => address)).to.have.members(['a', 'b', 'c'])
+  })
+})
+
+describe('a member without replicas', () => {
+  scenario('is ready when all have moved, although the old addresses keep refusing it', async (lab) => {
+    const all = await lab.grow()
+    const [a, , c] = all
+    await lab.call(a.node!.cluster.drain('c'))
+    await lab.until(() => c.node!.status().drain === 'drained')
+    const seeds = ['a', 'b', 'new-a', 'new-b']
+    for (const machine of all) move(machine, `new-${machine.id}`).start({ seeds })
+    await lab.expectServing(all)
+    await lab.call(c.node!.ready({ timeoutMs: 0 }))
+    for (const machine of all.slice(0, 2)) machine.kill()
+    await lab.until(() => c.node!.status().isCutOff === true, 3000)
+    a.start({ seeds })
+    await lab.until(() => c.node!.status().isCutOff === undefined, 3000)
+  })
+})
+
 describe('a clone', () => {
   scenario('does not open, however often it starts, and shows in the status of its original', async (lab) => {
     const [a] = await lab.grow()

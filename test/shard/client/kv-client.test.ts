@@ -719,7 +719,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture({ local: { nodeId: 'a', service: service as unknown as KvService } })
     void trackPromise(fixture.client.get(key1))
     for (let elapsedMs = 0; served === 0 && elapsedMs < 1000; elapsedMs += 50) {
-      fixture.channel.links.onLost('a', 'its old address: the connection was refused')
+      fixture.channel.links.onLost('a', 'its old address', 'the connection was refused')
       for (const request of await fixture.requests(50)) fixture.refuse(request, ReplyStatus.notLeader, 'a')
     }
     expect(served).to.equal(1)
@@ -730,7 +730,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
-    fixture.channel.links.onLost(request.node, 'its address: gone')
+    fixture.channel.links.onLost(request.node, 'its address', 'gone')
     const again = await fixture.request(20)
     expect(again.node).not.to.equal(request.node)
     fixture.acknowledge(again)

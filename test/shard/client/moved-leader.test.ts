@@ -41,7 +41,7 @@ describe('a leader that has moved', () => {
     const startMs = runtime.nowMs()
     let asked = await fixture.request()
     while (asked.node !== 'new b' && runtime.nowMs() - startMs < 2000) {
-      if (asked.node === 'b') fixture.channel.links.onLost('b', 'its address: gone')
+      if (asked.node === 'b') fixture.channel.links.onLost('b', 'its address', 'gone')
       else fixture.refuse(asked, ReplyStatus.notLeader, 'b')
       // The other nodes learn the new address only after a delay.
       hasNewerMap = runtime.nowMs() - startMs > 500
@@ -54,5 +54,18 @@ describe('a leader that has moved', () => {
     expect(put.state).to.equal('resolved')
     client.close()
     await keeper.close()
+  })
+
+  it('counts as unreachable only after a loss at its current address, and until it replies', () => {
+    const { channel, client } = new ClientFixture()
+    const { links } = channel
+    links.onLost('b', 'its former address', 'refused')
+    expect(links.whyUnreachable('b')).to.equal(undefined)
+    links.onLost('b', known.addressOf('b')!, 'refused')
+    links.onConnected('b')
+    expect(links.whyUnreachable('b')).to.equal('refused')
+    links.onReply('b', 1)
+    expect(links.whyUnreachable('b')).to.equal(undefined)
+    client.close()
   })
 })
