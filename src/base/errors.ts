@@ -170,8 +170,8 @@ export class OutcomeUnknownError extends QuorateError {
 }
 
 /**
- * A watch needs events that the cluster no longer retains, because its cursor is too old or its consumer was too slow.
- * The missed events cannot be recovered, so read the current state instead (`KV.watch` has an example). Code:
+ * A watch needs a history that the store no longer has, because its cursor is too old, its consumer was too slow, or
+ * the store was reverted to an older copy. Read the current state instead (`KV.watch` has an example). Code:
  * `COMPACTED`.
  */
 export class CompactedError extends QuorateError {

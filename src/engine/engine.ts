@@ -55,6 +55,8 @@ export interface EngineOptions extends NodeContext {
   readonly initialShardsOf?: (group: number) => readonly number[]
   /** Set by a node that counts downtime (service/downtime.ts). Called when a replica has caught up as the leader. */
   readonly onCaughtUp?: () => void
+  /** Returns the cluster's protocol version. */
+  readonly protocolVersion?: () => number
 }
 
 export class Engine {
@@ -175,6 +177,7 @@ export class Engine {
       limits: tuning,
       initialShardsOf: options.initialShardsOf,
       onCaughtUp: options.onCaughtUp,
+      protocolVersion: options.protocolVersion,
       onFailure: onStorageFailure,
     })
   }

@@ -36,6 +36,7 @@ export interface ReplicaLoaderOptions extends NodeContext {
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
   readonly onCaughtUp?: ReplicaOptions['onCaughtUp']
+  readonly protocolVersion?: ReplicaOptions['protocolVersion']
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits

@@ -230,6 +230,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       tuning,
       onStatus,
       onCaughtUp: settings.onCaughtUp,
+      protocolVersion: () => router.protocolVersion,
       initialRestore: () => router.restore,
       initialShardsOf: (group) => router.ownership.shardsOf(group),
     })

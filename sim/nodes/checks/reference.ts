@@ -54,6 +54,7 @@ import {
 import { isPinEntry, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
 import { isReleaseEntry, readReleaseEntry } from '../../../src/kv/codec/release-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
+import { isRunEntry } from '../../../src/kv/codec/run-entry.js'
 import {
   type KeyCondition,
   readStepResults,
@@ -448,7 +449,7 @@ export class ReferenceMachine {
     const expected = this.expect(index, data, proposed)
     // Barriers and pins are checked through the backups and snapshots that they produce.
     if (isBarrierEntry(data) || isPinEntry(data)) return null
-    if (isDowntimeEntry(data)) return results.length === 0 ? null : 'R14'
+    if (isDowntimeEntry(data) || isRunEntry(data)) return results.length === 0 ? null : 'R14'
     const commands =
       isExpiryEntry(data) || isRetentionEntry(data) || isReleaseEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
@@ -467,6 +468,7 @@ export class ReferenceMachine {
       this.#expire(index, data, proposed)
       return []
     }
+    if (isRunEntry(data)) return []
     if (isBarrierEntry(data)) {
       this.#timeMs = Math.max(this.#timeMs, readBarrierEntry(data).stampMs)
       return []

@@ -14,6 +14,7 @@ import { join } from 'node:path'
 import { CorruptionError, RefusedError, storageFailure } from '../../base/errors.js'
 import type { ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
+import { newRun } from '../../kv/codec/run-entry.js'
 import { explainViolation, InvariantError } from '../../raft/invariant.js'
 import { KvMachine } from '../machine/kv-machine.js'
 import { decodeRecord } from '../machine/records/records.js'
@@ -186,6 +187,7 @@ export class LocalEngine implements ReplicaSource {
       historyJoinBytes: 1024,
       recordsExpiry: () => true,
       oldVersionBytes: options.oldVersionBytes ?? oldVersionBytes,
+      run: newRun(runtime),
     })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
   }

@@ -19,6 +19,7 @@ import { downtimeFor, incrementRevision, type ShardState, type ShardStates } fro
 import type { RecentWrites } from './transactions/recent-writes.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
+import type { Runs } from './watch/runs.js'
 
 export class KeyWriter {
   readonly #store: StateStore
@@ -26,6 +27,7 @@ export class KeyWriter {
   readonly #values: Values
   readonly #expiries: ExpiryIndex
   readonly #history: WatchHistory
+  readonly #runs: Runs
   readonly #recentWrites: RecentWrites
 
   constructor(
@@ -34,6 +36,7 @@ export class KeyWriter {
     values: Values,
     expiries: ExpiryIndex,
     history: WatchHistory,
+    runs: Runs,
     recentWrites: RecentWrites,
   ) {
     this.#store = store
@@ -41,6 +44,7 @@ export class KeyWriter {
     this.#values = values
     this.#expiries = expiries
     this.#history = history
+    this.#runs = runs
     this.#recentWrites = recentWrites
   }
 
@@ -89,8 +93,10 @@ export class KeyWriter {
     if (this.#recentWrites.isTracking)
       this.#recentWrites.add(key.slice(recordPrefixLength), this.#store.appliedIndex + 1, this.#shards.timeMs)
     if (shard.historyUntilMs === 0) return
-    if (shard.historyUntilMs > this.#shards.timeIn(shard))
+    if (shard.historyUntilMs > this.#shards.timeIn(shard)) {
+      this.#runs.onWrite(shard, revision)
       return this.#history.record(shard.shard, key, record, revision)
+    }
     // The retention period is over, because the shard has not been watched for a long time. The history would have a
     // gap at this write, so drop it.
     shard.historyUntilMs = 0

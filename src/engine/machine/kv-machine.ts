@@ -20,6 +20,7 @@ import { isPinEntry, readPinStep } from '../../kv/codec/pin-protocol.js'
 import { isReleaseEntry, readReleaseEntry } from '../../kv/codec/release-entry.js'
 import { isRestoreEntry, readRestoreEntry } from '../../kv/codec/restore-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../kv/codec/retention-entry.js'
+import { isRunEntry, readRunEntry } from '../../kv/codec/run-entry.js'
 import { accessOf } from '../../kv/footprint.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { ShardSize } from '../storage/state/state-layout.js'
@@ -47,6 +48,7 @@ import { RecentWrites } from './transactions/recent-writes.js'
 import { Transactions } from './transactions/transactions.js'
 import { Values } from './values.js'
 import { WatchHistory } from './watch/history.js'
+import { Runs } from './watch/runs.js'
 import { WatchPolls } from './watch/watch-polls.js'
 
 /** The default size of the watch history that a group retains for all its shards. */
@@ -65,6 +67,8 @@ export interface KvMachineOptions {
   readonly recordsExpiry?: (() => boolean) | undefined
   /** The bytes of old versions that are kept for pins. Default: no limit. */
   readonly oldVersionBytes?: number
+  /** The run of a store without a log. A group takes its runs from the log. */
+  readonly run?: number
 }
 
 export class KvMachine {
@@ -76,6 +80,8 @@ export class KvMachine {
   readonly #commands: Commands
   /** The recent writes, in order. */
   readonly history: WatchHistory
+  /** Tells this history from that of another copy of the store. */
+  readonly runs: Runs
   /** Reads the history and the keys for an archive. */
   readonly archive: ArchiveReader
   /** The deadlines of expiring keys and leases. */
@@ -115,11 +121,15 @@ export class KvMachine {
       recordsExpiry,
       historyJoinBytes = 16 * 1024,
       oldVersionBytes = Number.POSITIVE_INFINITY,
+      run,
     }: KvMachineOptions = {},
   ) {
     this.#store = store
     this.#shards = new ShardStates(store)
+    const runs = new Runs(store, this.#shards, run)
+    this.runs = runs
     this.pins = new Pins({
+      runOf: (shard) => runs.latest(shard),
       maxBytes: oldVersionBytes,
       shards: this.#shards,
       isComplete: (shard) => this.serves(shard) && !this.restoration.isOpen,
@@ -143,7 +153,7 @@ export class KvMachine {
       recordsExpiry,
     })
     this.archive = new ArchiveReader(store, this.history)
-    this.watches = new WatchPolls({ history: this.history, revisionOf })
+    this.watches = new WatchPolls({ history: this.history, runs, revisionOf })
     this.barriers = new Barriers(store)
     this.guards = new Guards(store)
     const { expiries, history, guards } = this
@@ -151,7 +161,7 @@ export class KvMachine {
     const isRestoring = () => this.restoration.isOpen
     this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, guards, isRestoring })
     this.exports = new ShardExport(store, this.#shards, history, this.census, guards)
-    this.#writer = new KeyWriter(store, this.#shards, values, expiries, history, this.recentWrites)
+    this.#writer = new KeyWriter(store, this.#shards, values, expiries, history, runs, this.recentWrites)
     const serves = (shard: number) => this.serves(shard)
     this.locks = new KeyLocks({ store, expiries, serves })
     this.transactions = new Transactions({
@@ -199,6 +209,10 @@ export class KvMachine {
     if (isExpiryEntry(data)) return this.#expire(data)
     if (isRetentionEntry(data)) return this.#retainHistory(data)
     if (isDowntimeEntry(data)) return this.#countDowntime(data)
+    if (isRunEntry(data)) {
+      this.runs.begin(readRunEntry(data))
+      return []
+    }
     if (isReleaseEntry(data)) {
       const { stampMs, revisions } = readReleaseEntry(data)
       this.#shards.advance(stampMs)
@@ -289,6 +303,7 @@ export class KvMachine {
     for (const shard of shards) {
       if (!this.serves(shard)) continue
       const state = this.#shards.get(shard)
+      this.runs.onRetain(state)
       state.historyUntilMs = Math.max(state.historyUntilMs, untilMs + offsetOf(state))
       state.dirty = true
     }
@@ -362,6 +377,7 @@ export class KvMachine {
     this.guards.invalidate()
     this.restoration.invalidate()
     this.history.invalidate()
+    this.runs.invalidate()
     this.expiries.invalidate()
     this.locks.invalidate()
     this.recentWrites.clear()

@@ -364,7 +364,7 @@ export function checkMoveStep(entry: MoveEntry, shards: number): void {
   if (action !== MoveAction.fill && action !== MoveAction.install) return
   for (const [key, value] of entry.records) {
     const type = key.charCodeAt(0)
-    if (type < RecordType.value || type > movedGuardType)
+    if (type < RecordType.value || type > RecordType.runs)
       throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
     if (type === RecordType.value && shardOfLatin1(key, 1, shards) !== shard)
       throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')

@@ -42,6 +42,8 @@ export interface ShardState {
   forgottenMs: number
   historyUntilMs: number
   downtimeMs: number
+  /** Caches the latest run, which has a record of its own (watch/runs.ts). Undefined until it has been read. */
+  run: number | undefined
   /** The number of operations since this replica started serving the shard. */
   operations: number
   /** Whether the metadata changed since it was last saved. */
@@ -123,6 +125,7 @@ export class ShardStates {
       forgottenMs,
       historyUntilMs,
       downtimeMs,
+      run: undefined,
       operations: 0,
       dirty: false,
     }

@@ -4,8 +4,8 @@
  * Invariants:
  * 1. A watch "from now" starts at a position that a majority has confirmed. Every write that was acknowledged before
  *    the poll precedes that position, and every later write follows it.
- * 2. A position that is ahead of this replica's state is reported as having no history only after the state has been
- *    confirmed to be the latest.
+ * 2. A position that is ahead of this replica's state, or of a run that it does not know, is reported as having no
+ *    history only after the state has been confirmed to be the latest.
  * 3. The number of waiting polls (one per client and group) and the size of the watched ranges are limited over all
  *    groups of the node.
  * 4. A poll is served only while its shards retain their history, and it extends that retention.
@@ -207,9 +207,8 @@ export class WatchService {
   ): Promise<Refusal | null> | null {
     const { machine } = replica
     const timeMs = replica.logTimeMs()
-    const due = positions
-      .map(({ shard }) => shard)
-      .filter((shard) => machine.historyUntilMs(shard) < timeMs + this.#historyKeepMs / 2)
+    const untilMs = (shard: number) => (machine.runs.isLacking(shard) ? 0 : machine.historyUntilMs(shard))
+    const due = positions.map(({ shard }) => shard).filter((shard) => untilMs(shard) < timeMs + this.#historyKeepMs / 2)
     if (due.length === 0) return null
     let retaining = this.#retaining.get(replica)
     if (retaining === undefined) {
@@ -217,7 +216,7 @@ export class WatchService {
       this.#retaining.set(replica, retaining)
     }
     for (const shard of due) if (!retaining.has(shard)) retaining.set(shard, this.#nextEntry(replica, retaining))
-    const ended = due.find((shard) => machine.historyUntilMs(shard) <= timeMs)
+    const ended = due.find((shard) => untilMs(shard) <= timeMs)
     return ended === undefined ? null : retaining.get(ended)!
   }
 

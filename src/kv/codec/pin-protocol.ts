@@ -51,6 +51,8 @@ export interface PinStep {
 export interface PinReport {
   readonly index: number
   readonly revisions: readonly (readonly [shard: number, revision: number])[]
+  /** Only for the purpose `watch`. Absent if the leader runs 0.4.0. */
+  readonly runs?: readonly (readonly [shard: number, run: number])[]
   /** The own time of each shard in `revisions`. */
   readonly timesMs: readonly number[]
   /** The short ids of the commit records at that position. */

@@ -8,7 +8,9 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
+import { readList } from './commit-step.js'
 import type { KeyRange } from './range-index.js'
+import { readRun, runBytes, writeRun } from './run-entry.js'
 
 /** How long the poll of an idle client with few groups waits. Its loss cannot be noticed any sooner. */
 export const idlePollWaitMs = 1000
@@ -41,6 +43,19 @@ export interface WatchPosition {
   readonly needed?: number | undefined
 }
 
+/** States that a client has seen a shard up to a revision, for which a run vouches (engine/machine/watch/runs.ts). */
+export interface RunClaim {
+  readonly shard: number
+  readonly run: number
+  readonly revision: number
+}
+
+/** The last revision that a shard's history shares with a run. It is null if the shard does not know the run. */
+export interface RunLimit {
+  readonly run: number
+  readonly lastRevision: number | null
+}
+
 /** A poll for writes to the ranges in a client's list (engine/machine/watch/watch-lists.ts). */
 export interface WatchRequest {
   /** The id of the list. */
@@ -60,12 +75,16 @@ export interface WatchRequest {
   readonly reader?: number | undefined
   /** The response must follow the transactions that are prepared in the ranges, because they may have committed. */
   readonly isSync?: boolean
+  /** What the history must contain. With this list, even an empty one, the response names runs. Needs protocol 5. */
+  readonly claims?: readonly RunClaim[] | undefined
 }
 
 export interface WatchSection {
   readonly shard: number
   readonly events: readonly HistoryEvent[]
   readonly position: number
+  /** Vouches for the position, and for the request's claims. */
+  readonly run?: number
 }
 
 /** The response to a poll. Shards whose position has not changed may be omitted. */
@@ -84,15 +103,20 @@ export interface OldestPosition {
   readonly shard: number
   readonly after: number
   readonly latest: number
+  /** Vouches for both positions. */
+  readonly run?: number
+  /** The limits that claims of the request have exceeded. */
+  readonly limits?: readonly RunLimit[]
 }
 
 const noEndFlag = 2
 const syncFlag = 1
+const claimsFlag = 2
 const EventKind = { put: 1, delete: 2 } as const
 
 export function writeWatchRequest(
   writer: Writer,
-  { list, length, from, ranges, positions, maxBytes, waitMs, reader, isSync }: WatchRequest,
+  { list, length, from, ranges, positions, maxBytes, waitMs, reader, isSync, claims }: WatchRequest,
 ): void {
   writer.varint(list).varint(length).varint(from).varint(ranges.length)
   for (const { gte, lt } of ranges) {
@@ -105,8 +129,11 @@ export function writeWatchRequest(
     if (after !== null) writer.varint((highest ?? after) - after)
   }
   if (reader === undefined) return
-  writer.varint(reader).u8(isSync ? syncFlag : 0)
+  writer.varint(reader).u8((isSync ? syncFlag : 0) | (claims ? claimsFlag : 0))
   for (const { needed = -1 } of positions) writer.varint(needed + 1)
+  if (claims === undefined) return
+  writer.varint(claims.length)
+  for (const { shard, run, revision } of claims) writeRun(writer.varint(shard), run).varint(revision)
 }
 
 /** Decodes a poll. Throws CorruptionError `MALFORMED`. */
@@ -127,20 +154,25 @@ export function readWatchRequest(reader: Reader): WatchRequest {
   const needs = reader.remaining > 0 ? readNeeds(reader, positions) : {}
   reader.end()
   if (positions.length === 0) throw new CorruptionError('The watch names no shard', 'MALFORMED')
-  if (new Set(positions.map(({ shard }) => shard)).size < positions.length)
-    throw new CorruptionError('The watch names a shard twice', 'MALFORMED')
+  const shards = new Set(positions.map(({ shard }) => shard))
+  if (shards.size < positions.length) throw new CorruptionError('The watch names a shard twice', 'MALFORMED')
+  if (needs.claims?.some(({ shard }) => !shards.has(shard)))
+    throw new CorruptionError('The watch has a claim for a shard that it does not name', 'MALFORMED')
   return { list, length, from, ranges, positions, maxBytes, waitMs, ...needs }
 }
 
 function readNeeds(reader: Reader, positions: readonly WatchPosition[]): Partial<WatchRequest> {
   const id = reader.varint()
   const flags = reader.u8()
-  if (flags > syncFlag) throw new CorruptionError(`Unknown poll flags ${flags}`, 'MALFORMED')
+  if (flags > (syncFlag | claimsFlag)) throw new CorruptionError(`Unknown poll flags ${flags}`, 'MALFORMED')
   const withNeed = (position: WatchPosition) => {
     const next = reader.varint()
     return next === 0 ? position : { ...position, needed: next - 1 }
   }
-  return { reader: id, isSync: flags === syncFlag, positions: positions.map(withNeed) }
+  const needs = { reader: id, isSync: (flags & syncFlag) !== 0, positions: positions.map(withNeed) }
+  if ((flags & claimsFlag) === 0) return needs
+  const readClaim = () => ({ shard: reader.varint(), run: readRun(reader), revision: reader.varint() })
+  return { ...needs, claims: readList(reader, runBytes + 2, readClaim) }
 }
 
 function readRange(reader: Reader): KeyRange {
@@ -161,13 +193,14 @@ export function encodeWatchPage({ node, known, sections }: WatchPage): Uint8Arra
       if (value !== null) writer.varint(version).bytes(value)
     }
   }
+  for (const { run } of sections) if (run !== undefined) writeRun(writer, run)
   return writer.finish()
 }
 
 export function readWatchPage(reader: Reader): WatchPage {
   const node = reader.varint()
   const known = reader.varint()
-  const sections: WatchSection[] = []
+  let sections: WatchSection[] = []
   for (let left = reader.count(3); left > 0; left--) {
     const shard = reader.varint()
     const position = reader.varint()
@@ -187,6 +220,8 @@ export function readWatchPage(reader: Reader): WatchPage {
     }
     sections.push({ shard, position, events })
   }
+  if (reader.remaining > 0)
+    sections = sections.map(({ shard, position, events }) => ({ shard, position, events, run: readRun(reader) }))
   reader.end()
   return { node, known, sections }
 }
@@ -194,18 +229,33 @@ export function readWatchPage(reader: Reader): WatchPage {
 export function encodeOldest(oldest: readonly OldestPosition[]): Uint8Array {
   const writer = new Writer(64).varint(oldest.length)
   for (const { shard, after, latest } of oldest) writer.varint(shard).varint(after).varint(latest)
+  for (const { run, limits = [] } of oldest) {
+    if (run === undefined) continue
+    writeRun(writer, run).varint(limits.length)
+    for (const limit of limits) writeRun(writer, limit.run).varint((limit.lastRevision ?? -1) + 1)
+  }
   return writer.finish()
 }
 
 export function readOldest(reader: Reader): OldestPosition[] {
-  const oldest: OldestPosition[] = []
+  let oldest: OldestPosition[] = []
   for (let left = reader.count(3); left > 0; left--)
     oldest.push({ shard: reader.varint(), after: reader.varint(), latest: reader.varint() })
+  const readLimit = (): RunLimit => {
+    const [run, next] = [readRun(reader), reader.varint()]
+    return { run, lastRevision: next === 0 ? null : next - 1 }
+  }
+  if (reader.remaining > 0)
+    oldest = oldest.map((each) => ({
+      ...each,
+      run: readRun(reader),
+      limits: readList(reader, runBytes + 1, readLimit),
+    }))
   reader.end()
   return oldest
 }
 
-/** A poll was refused because the events that it requests are no longer retained. */
+/** A poll was refused because the events that it requests are no longer retained, or belong to another history. */
 export class HistoryMissingError extends Error {
   readonly oldest: readonly OldestPosition[]
 

@@ -36,6 +36,7 @@ import { CommandType, encodeLeaseAction, metaShard } from '../../kv/codec/comman
 import { encodeInteger } from '../../kv/codec/integer.js'
 import type { ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
+import { runProtocolVersion } from '../../kv/codec/run-entry.js'
 import { readStepResults, type Step, StepKind, type StepResult } from '../../kv/codec/transaction.js'
 import { type GuardBackend, guardBackend, guardProtocolVersion } from '../../kv/index-guards.js'
 import type {
@@ -127,6 +128,7 @@ export class KvClient implements Store, Partitioned {
       runtime,
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
+      hasRuns: () => router.protocolVersion >= runProtocolVersion,
       poll: (group, request, signal) => this.#reads.poll(group, request, signal),
       checkPermission: (range) => this.#checkPermission(range),
     })

@@ -1,6 +1,6 @@
 /**
  * Encodes and decodes watch cursors. A cursor is a string that an application can store to resume a watch. It holds the
- * watched range, and one revision for each of its shards (docs/internals/kv-protocol.md).
+ * watched range, and a revision and a run for each of its shards (docs/internals/kv-protocol.md).
  *
  * Invariant: a cursor is accepted only if it is complete, intact, from this cluster, and for a range that contains
  * the new one. Otherwise a watch could silently miss or repeat events.
@@ -9,28 +9,34 @@ import { crc32 } from 'node:zlib'
 import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { readList } from '../../kv/codec/commit-step.js'
+import { noRun, readRun, runBytes, writeRun } from '../../kv/codec/run-entry.js'
 import { encloses, isEmptyRange, type TextRange } from '../../kv/footprint.js'
 import { shardsOfRange } from '../../kv/sharding.js'
+import type { Positions } from './watch-positions.js'
 
-/** Version 2 added the skipped revisions, and version 3 the range. */
+/** Version 2 added the skipped revisions, and version 3 the range and the runs. */
 const cursorVersion = 3
 const clusterIdBytes = 8
 /** Longer strings are rejected without decoding. This is far more than the largest cluster and keys need. */
 const maxCursorLength = 512 * 1024
 
-/** For each shard, the revision up to which all events have been delivered. */
-export type Positions = ReadonlyMap<number, number>
-
 /** The revisions after the positions whose events are not delivered, because a snapshot has shown them already. */
 export type SkippedRevisions = readonly (readonly [shard: number, revision: number])[]
 
-export function encodeCursor({ clusterId, shards, range, positions, skipped }: Cursor): string {
+export function encodeCursor({ clusterId, shards, range, positions, runs, skipped }: Cursor): string {
   const ahead = skipped.filter(([shard, revision]) => revision > (positions.get(shard) ?? revision))
   const writer = new Writer(32 + positions.size * 6).u8(cursorVersion).raw(Buffer.from(clusterId, 'hex')).varint(shards)
-  writeBounds(writer, range).varint(positions.size)
+  // The shards of a group mostly share a run, so each is listed once, and its number shares a varint with the shard.
+  const ids = [...new Set(runs?.values()).difference(new Set([noRun]))].sort((left, right) => left - right)
+  const numbers = new Map(ids.map((run, at) => [run, at + 1]))
+  writeBounds(writer, range).varint(ids.length)
+  for (const run of ids) writeRun(writer, run)
+  writer.varint(positions.size)
   let previousShard = 0
   for (const [shard, revision] of [...positions].sort(([left], [right]) => left - right)) {
-    writer.varint(shard - previousShard).varint(revision)
+    const number = numbers.get(runs?.get(shard) ?? noRun) ?? 0
+    writer.varint((shard - previousShard) * (ids.length + 1) + number).varint(revision)
     previousShard = shard
   }
   for (const [shard, revision] of ahead) writer.varint(shard).varint(revision)
@@ -64,8 +70,21 @@ export interface Cursor {
   readonly shards: number
   /** The keys for which the positions hold. A cursor before version 3 does not say, and counts as one of all keys. */
   readonly range: TextRange
-  readonly positions: Positions
+  /** For each shard, the revision up to which all events have been delivered. */
+  readonly positions: ReadonlyMap<number, number>
+  /** The runs that vouch for the positions and the skipped revisions. A shard without one cannot be checked. */
+  readonly runs?: ReadonlyMap<number, number>
   readonly skipped: SkippedRevisions
+}
+
+/** Returns the positions at which a watch resumes. */
+export function positionsOf({ positions, runs, skipped }: Cursor): Positions {
+  const seen = new Map(skipped.toSorted(([, left], [, right]) => left - right))
+  return new Map(
+    positions
+      .entries()
+      .map(([shard, revision]) => [shard, { revision, run: runs?.get(shard) ?? noRun, seen: seen.get(shard) }]),
+  )
 }
 
 /** Throws InvalidArgumentError with the code `BAD_CURSOR` unless this cluster issued the cursor. */
@@ -101,16 +120,20 @@ export function decodeCursor(cursor: string): Cursor {
     const clusterId = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
     const shards = reader.varint()
     const range = version < 3 ? { gte: '', lt: null } : readBounds(reader)
+    const ids = [noRun, ...(version < 3 ? [] : readList(reader, runBytes, () => readRun(reader)))]
     const positions = new Map<number, number>()
+    const runs = new Map<number, number>()
     let shard = 0
     for (let left = reader.count(2); left > 0; left--) {
-      shard += reader.varint()
+      const packed = reader.varint()
+      shard += Math.floor(packed / ids.length)
+      runs.set(shard, ids[packed % ids.length]!)
       positions.set(shard, reader.varint())
     }
     const skipped: [number, number][] = []
     while (version > 1 && reader.remaining > 0) skipped.push([reader.varint(), reader.varint()])
     reader.end()
-    return { clusterId, shards, range, positions, skipped }
+    return { clusterId, shards, range, positions, runs, skipped }
   } catch (cause) {
     throw cause instanceof InvalidArgumentError ? cause : badCursor('it is corrupt', cause)
   }

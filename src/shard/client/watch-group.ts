@@ -10,6 +10,7 @@
  * 3. A watch whose buffer is full is suspended until the buffer has been consumed. It then returns as a newcomer.
  *    Meanwhile, requests name its position, so that the group keeps the events after it.
  * 4. While watches are at different positions, the polls start from each in turn, so that none holds up the others.
+ * 5. Every poll and sync carries the claims of the positions that it serves, so no watch mixes two histories.
  */
 
 import { inBackground } from '../../base/background.js'
@@ -19,18 +20,19 @@ import { RefusedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
+import { noRun } from '../../kv/codec/run-entry.js'
 import {
   type HistoryEvent,
   HistoryMissingError,
   idlePollWaitMs,
   maxPollWaitMs,
   type OldestPosition,
+  type RunClaim,
   readerGraceMs,
   type WatchPage,
-  type WatchPosition,
 } from '../../kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
-import type { Positions } from './watch-cursor.js'
+import { claimsOf, isDisowned, type Position, type Positions } from './watch-positions.js'
 import { WatchSyncs } from './watch-syncs.js'
 import { PollTurns } from './watch-turns.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
@@ -59,11 +61,11 @@ export class WatchGroup {
   /** The watches that are waiting to be admitted. Null, or a missing shard, means the group's current revision. */
   readonly #waiting = new Map<WatchSubscriber, Positions | null>()
   /** The admitted watches that join with the next poll, and their positions. */
-  readonly #admitted = new Map<WatchSubscriber, Map<number, number>>()
+  readonly #admitted = new Map<WatchSubscriber, Map<number, Position>>()
   /** The watches that are at `#positions`. */
   readonly #inSync = new Set<WatchSubscriber>()
   /** The other active watches and their positions. Some of them share a map. */
-  readonly #newcomers = new Map<WatchSubscriber, Map<number, number>>()
+  readonly #newcomers = new Map<WatchSubscriber, Map<number, Position>>()
   /** The watches that receive no events, because their buffer is full or they have hit a gap. */
   readonly #suspended = new Map<WatchSubscriber, Positions>()
   /** The suspended watches that have hit a gap. */
@@ -77,7 +79,7 @@ export class WatchGroup {
   /** Ends the pause in which changes collect, if any. */
   #batching: LinkedSignal | null = null
   /** The shared position of each polled shard, in the order in which the group should read the shards. */
-  readonly #positions = new Map<number, number>()
+  readonly #positions = new Map<number, Position>()
   /** The number of active watches on each shard. */
   readonly #watchCounts = new Map<number, number>()
   /** The node that responded last. */
@@ -110,7 +112,7 @@ export class WatchGroup {
   }
 
   /** Returns a watch's position in a shard, or undefined if it is not known yet. */
-  position(watch: WatchSubscriber, shard: number): number | undefined {
+  position(watch: WatchSubscriber, shard: number): Position | undefined {
     if (this.#inSync.has(watch)) return this.#positions.get(shard)
     for (const watches of [this.#newcomers, this.#admitted, this.#suspended, this.#waiting]) {
       const positions = watches.get(watch)
@@ -127,7 +129,7 @@ export class WatchGroup {
 
   /**
    * Resolves to true when a watch has been given every write that was acknowledged before this call, and to false if it
-   * has to ask again because shards have moved, it has hit a gap or it has ended.
+   * has to ask again because shards have moved, the run has changed, it has hit a gap or it has ended.
    */
   sync(watch: WatchSubscriber): Promise<boolean> {
     this.#batching?.abort()
@@ -191,12 +193,15 @@ export class WatchGroup {
   }
 
   /** Resolves to the revisions that a majority confirms for the shards of these watches, or to null like `#poll`. */
-  async #currentRevisions(watches: readonly WatchSubscriber[], isSync = false): Promise<Map<number, number> | null> {
+  async #currentRevisions(watches: readonly WatchSubscriber[], isSync = false): Promise<Map<number, Position> | null> {
     const shards = new Set([...new Set(watches.map((watch) => watch.shardsOf(this.#group)))].flat())
     const needed = this.#pausedPositions()
     const positions = [...shards].map((shard) => ({ shard, after: null, needed: needed.get(shard) }))
-    const page = await this.#poll({ positions, maxBytes: 1, waitMs: isSync ? syncWaitMs : 0, isSync })
-    return page && new Map(page.sections.map(({ shard, position }) => [shard, position]))
+    const claims = isSync ? claimsOf(shards, (shard) => watches.map((watch) => this.position(watch, shard))) : []
+    const page = await this.#poll({ positions, claims, maxBytes: 1, waitMs: isSync ? syncWaitMs : 0, isSync })
+    return (
+      page && new Map(page.sections.map(({ shard, position, run = noRun }) => [shard, { revision: position, run }]))
+    )
   }
 
   /** The watches that take no events now, but will continue from their positions. */
@@ -212,11 +217,11 @@ export class WatchGroup {
   }
 
   /** Returns the lowest position of any paused watch in each shard. */
-  #pausedPositions(): Positions {
+  #pausedPositions(): ReadonlyMap<number, number> {
     const needed = new Map<number, number>()
     for (const watch of this.#paused)
       for (const shard of watch.shardsOf(this.#group)) {
-        const position = this.position(watch, shard)
+        const position = this.position(watch, shard)?.revision
         if (position !== undefined) needed.set(shard, Math.min(position, needed.get(shard) ?? position))
       }
     return needed
@@ -250,7 +255,7 @@ export class WatchGroup {
     this.#isAdmitting = false
   }
 
-  #activate(watch: WatchSubscriber, positions: Map<number, number>): void {
+  #activate(watch: WatchSubscriber, positions: Map<number, Position>): void {
     this.#newcomers.set(watch, positions)
     for (const shard of watch.shardsOf(this.#group)) {
       this.#watchCounts.set(shard, (this.#watchCounts.get(shard) ?? 0) + 1)
@@ -297,15 +302,24 @@ export class WatchGroup {
       this.#activateAdmitted()
       const { positions, isDivided } = turns.next(this.#positions, this.#newcomers.values(), this.#pausedPositions())
       const mayWait = !isDivided && !this.#syncs.isAwaitedAfter(positions)
-      const page = await (mayWait
-        ? this.#pollLong(positions)
-        : this.#poll({ positions, maxBytes: pageBytes, waitMs: 0 }))
+      const request = { positions, claims: this.#activeClaims(), maxBytes: pageBytes, waitMs: 0 }
+      const page = await (mayWait ? this.#pollLong(request) : this.#poll(request))
       if (page === null) continue
       if (isDivided) turns.onPage(positions, page)
       this.#handlePage(page, new Map(positions.map(({ shard, after }) => [shard, after])))
       if (this.#mayBatchAfter(page)) await this.#letChangesCollect()
     }
     this.#isPolling = false
+  }
+
+  /** The positions of the active watches, each map once. */
+  get #activePositions(): Map<number, Position>[] {
+    return [this.#positions, ...new Set(this.#newcomers.values())]
+  }
+
+  #activeClaims(): RunClaim[] {
+    const active = this.#activePositions
+    return claimsOf(this.#positions.keys(), (shard) => active.map((positions) => positions.get(shard)))
   }
 
   /** Whether changes are trickling in, and nothing waits for the next one. */
@@ -325,14 +339,14 @@ export class WatchGroup {
     this.#batching = null
   }
 
-  async #pollLong(positions: readonly WatchPosition[]): Promise<WatchPage | null> {
+  async #pollLong(request: PollRequest): Promise<WatchPage | null> {
     const { runtime } = this.#hub
     const waitMs = this.#waitMs
     const sentAtMs = runtime.nowMs()
     if (this.#pollSignal?.signal.aborted !== false) this.#pollSignal = linkSignals([this.#stop.signal])
     const { signal, abort } = this.#pollSignal
     this.#longPoll = { abort }
-    const page = await this.#poll({ positions, maxBytes: pageBytes, waitMs }, signal)
+    const page = await this.#poll({ ...request, waitMs }, signal)
     this.#longPoll = null
     if (page === null) return null
     const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
@@ -348,15 +362,16 @@ export class WatchGroup {
   }
 
   /** `starts` are the positions after which the page begins. */
-  #handlePage({ sections }: WatchPage, starts: Positions): void {
+  #handlePage({ sections }: WatchPage, starts: ReadonlyMap<number, number>): void {
     const touched = new Set<WatchSubscriber>()
     const newcomers = new Set(this.#newcomers.values())
-    for (const { shard, position, events } of sections) {
+    for (const { shard, position, events, run = noRun } of sections) {
       const previous = this.#positions.get(shard)
       // The shard is no longer watched.
       if (previous === undefined) continue
       const start = starts.get(shard)!
-      const advance = (own: number) => (own < start ? own : Math.max(own, position))
+      const advance = (own: Position): Position =>
+        own.revision < start ? own : { revision: Math.max(own.revision, position), run }
       for (const event of events) this.#deliver(shard, start, event, touched)
       for (const positions of newcomers) if (positions.has(shard)) positions.set(shard, advance(positions.get(shard)!))
       // Move the shard to the end of the order, so that a busy shard cannot starve the others.
@@ -364,7 +379,8 @@ export class WatchGroup {
       this.#positions.set(shard, advance(previous))
     }
     for (const [watch, positions] of this.#newcomers) {
-      if (!watch.shardsOf(this.#group).every((shard) => positions.get(shard) === this.#positions.get(shard))) continue
+      if (!watch.shardsOf(this.#group).every((shard) => isSame(positions.get(shard)!, this.#positions.get(shard)!)))
+        continue
       this.#newcomers.delete(watch)
       this.#inSync.add(watch)
     }
@@ -388,7 +404,7 @@ export class WatchGroup {
     for (const watch of watches) {
       const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
       if (!isActive) continue
-      const position = this.position(watch, shard)!
+      const position = this.position(watch, shard)!.revision
       if (position < start || event.revision <= position) continue
       watch.push(this.#group, shard, copy)
       touched.add(watch)
@@ -396,26 +412,28 @@ export class WatchGroup {
   }
 
   /**
-   * Handles compacted history. Each watch that has missed events is suspended, and fails after its buffered events.
-   * An active watch is judged only by its poll, which may have advanced at the group without the client's knowledge.
+   * Handles a compacted or a different history. Each watch that it concerns is suspended, and fails after its buffered
+   * events. Only its poll shows whether an active watch has missed events, because that poll may have advanced at the
+   * group without the client's knowledge.
    */
   #reportGap(oldest: readonly OldestPosition[], isPoll: boolean): void {
-    const isMissing = (position: number | undefined, { after, latest }: OldestPosition, wasPolled: boolean) =>
-      position !== undefined && (position < after || (wasPolled && position > latest))
-    const check = (watch: WatchSubscriber, wasPolled: boolean) => {
+    const check = (watch: WatchSubscriber, isLost: typeof isDisowned) => {
       const shards = watch.shardsOf(this.#group)
       const missed = oldest.filter(
-        (each) => shards.includes(each.shard) && isMissing(this.position(watch, each.shard), each, wasPolled),
+        (each) => shards.includes(each.shard) && isLost(this.position(watch, each.shard)!, each),
       )
       if (missed.length > 0) this.#lose(watch, missed)
     }
-    for (const watch of this.#paused) check(watch, false)
+    for (const watch of this.#paused) check(watch, isMissing)
+    for (const watch of [...this.#inSync, ...this.#newcomers.keys()]) check(watch, isPoll ? isOutside : isDisowned)
     if (!isPoll) return
-    for (const watch of [...this.#inSync, ...this.#newcomers.keys()]) check(watch, true)
     // No active watch is at these positions any more. Polling from them again would return the same gap forever.
-    for (const positions of [this.#positions, ...new Set(this.#newcomers.values())])
-      for (const each of oldest)
-        if (isMissing(positions.get(each.shard), each, true)) positions.set(each.shard, each.latest)
+    for (const positions of this.#activePositions)
+      for (const each of oldest) {
+        const { shard, latest, run = noRun } = each
+        if (positions.has(shard) && isOutside(positions.get(shard)!, each))
+          positions.set(shard, { revision: latest, run })
+      }
   }
 
   #lose(watch: WatchSubscriber, missed: readonly OldestPosition[]): void {
@@ -429,3 +447,12 @@ export class WatchGroup {
     this.#syncs.cancel(watch)
   }
 }
+
+const isSame = (one: Position, other: Position): boolean => one.revision === other.revision && one.run === other.run
+
+const isMissing = (position: Position, oldest: OldestPosition): boolean =>
+  position.revision < oldest.after || isDisowned(position, oldest)
+
+/** Only a position that was polled can be judged to be ahead. Another may have advanced since the response. */
+const isOutside = (position: Position, oldest: OldestPosition): boolean =>
+  isMissing(position, oldest) || position.revision > oldest.latest

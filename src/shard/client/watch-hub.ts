@@ -21,6 +21,8 @@ export interface WatchSource {
   readonly runtime: Runtime
   readonly shards: () => number
   readonly groupOf: (shard: number) => number
+  /** Whether the cluster's protocol version has runs. Default: false. */
+  readonly hasRuns?: () => boolean
   /**
    * Polls a group, with as many retries as necessary. Rejects with HistoryMissingError, the signal's reason,
    * ClosedError or OverloadedError.
@@ -217,6 +219,8 @@ export class WatchHub implements WatchGroupHost {
 
   /** Sends the part of the range list that the node lacks with each poll, and repeats until the node has all of it. */
   async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
+    // A claim is sent whatever the map says. Its run proves the version, unless the cluster has been reverted.
+    const claims = request.claims?.length || this.source.hasRuns?.() ? (request.claims ?? []) : undefined
     for (let target = node; ;) {
       const list = this.#list
       const { ranges, progressByNode } = list
@@ -226,7 +230,7 @@ export class WatchHub implements WatchGroupHost {
       const from = target === null ? length : (progressByNode.get(target)?.known ?? length)
       const newRanges = nextRanges(ranges, from)
       if (newRanges.length > 0) progressByNode.set(target!, { known: from + newRanges.length, poll })
-      const sent = { list: list.id, length, from, ranges: newRanges, reader: this.#reader, ...request }
+      const sent = { list: list.id, length, from, ranges: newRanges, reader: this.#reader, ...request, claims }
       const page = await this.source.poll(group, sent, signal)
       // A later poll may already have sent more ranges to that node.
       if (poll >= (progressByNode.get(page.node)?.poll ?? 0)) progressByNode.set(page.node, { known: page.known, poll })

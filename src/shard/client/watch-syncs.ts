@@ -6,12 +6,13 @@
  */
 import { inBackground } from '../../base/background.js'
 import { detached } from '../../base/detached.js'
-import type { Positions } from './watch-cursor.js'
+import { noRun } from '../../kv/codec/run-entry.js'
+import type { Position, Positions } from './watch-positions.js'
 import type { WatchSubscriber } from './watch-types.js'
 
 export interface SyncedGroup {
   shardsOf(watch: WatchSubscriber): readonly number[]
-  position(watch: WatchSubscriber, shard: number): number | undefined
+  position(watch: WatchSubscriber, shard: number): Position | undefined
   /** Resolves to the confirmed revisions of the watches' shards, or to null if the request has become obsolete. */
   confirm(watches: readonly WatchSubscriber[]): Promise<Positions | null>
   /** Called when a watch turns out to be behind the confirmed revisions. */
@@ -65,15 +66,19 @@ export class WatchSyncs {
     for (const sync of this.#pending) {
       const { watch, target } = sync
       if (target === null) continue
-      const hasReached = (shard: number) => (this.#group.position(watch, shard) ?? -1) >= target.get(shard)!
-      if (this.#group.shardsOf(watch).every(hasReached)) this.#end(sync, true)
+      const position = (shard: number) => this.#group.position(watch, shard)
+      const hasReached = (shard: number) => (position(shard)?.revision ?? -1) >= target.get(shard)!.revision
+      // Another run is probably a later one. Only the next request's claim can show that it is of the same history.
+      const isSameRun = (shard: number) => [noRun, target.get(shard)!.run].includes(position(shard)!.run)
+      const shards = this.#group.shardsOf(watch)
+      if (shards.every(hasReached)) this.#end(sync, shards.every(isSameRun))
     }
   }
 
   /** Whether a sync waits for a revision after these positions, which may have no event that would end a long poll. */
   isAwaitedAfter(positions: readonly { readonly shard: number; readonly after: number }[]): boolean {
     return [...this.#pending].some(({ target }) =>
-      positions.some(({ shard, after }) => after < (target?.get(shard) ?? 0)),
+      positions.some(({ shard, after }) => after < (target?.get(shard)?.revision ?? 0)),
     )
   }
 

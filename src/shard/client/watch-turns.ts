@@ -3,7 +3,7 @@
  * it is the turn of the nearest watches beyond it, and then of the lowest again.
  */
 import type { WatchPage, WatchPosition } from '../../kv/codec/watch-protocol.js'
-import type { Positions } from './watch-cursor.js'
+import type { Positions } from './watch-positions.js'
 
 type PollPosition = WatchPosition & { readonly after: number }
 
@@ -15,14 +15,14 @@ export class PollTurns {
   next(
     shared: Positions,
     newcomers: Iterable<Positions>,
-    paused: Positions,
+    paused: ReadonlyMap<number, number>,
   ): { readonly positions: PollPosition[]; readonly isDivided: boolean } {
     const all = [shared, ...new Set(newcomers)]
-    const spans = [...shared].map(([shard, first]) => {
+    const spans = [...shared].map(([shard, { revision: first }]) => {
       const reached = this.#reached.get(shard) ?? Number.POSITIVE_INFINITY
       const span = { shard, lowest: first, highest: first, beyond: Number.POSITIVE_INFINITY }
       for (const positions of all) {
-        const position = positions.get(shard) ?? first
+        const position = positions.get(shard)?.revision ?? first
         span.lowest = Math.min(span.lowest, position)
         span.highest = Math.max(span.highest, position)
         if (position > reached) span.beyond = Math.min(span.beyond, position)

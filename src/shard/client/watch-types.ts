@@ -17,7 +17,7 @@ export interface WatchSubscriber {
   wake(): void
   /** Called when a group has reported the revisions at which the watch starts. */
   onStarted(): void
-  /** Called when a group has compacted events that the watch has not received. */
+  /** Called when a group has compacted events that the watch has not received, or has another history. */
   onGap(group: number, missed: readonly OldestPosition[]): void
   /** Called periodically, so that an idle watch can emit a bookmark. */
   onBookmarkDue(): void
@@ -32,7 +32,7 @@ export interface WatchSubscriber {
 }
 
 /** The part of a watch request that a group poller supplies. The hub adds the range list. */
-export type PollRequest = Pick<WatchRequest, 'positions' | 'maxBytes' | 'waitMs' | 'isSync'>
+export type PollRequest = Pick<WatchRequest, 'positions' | 'maxBytes' | 'waitMs' | 'isSync' | 'claims'>
 
 /** The hub, as a group poller sees it. WatchHub implements it. */
 export interface WatchGroupHost {

@@ -17,12 +17,14 @@ import { publicMethods } from '../../base/public-calls.js'
 import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import { checkRangeOptions } from '../../kv/calls/ranges.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
+import { noRun } from '../../kv/codec/run-entry.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
 import { textRangeOf } from '../../kv/footprint.js'
 import type { DecodingWatch, WatchChange, WatchDecoder, WatchEvent, WatchOptions } from '../../kv/kv.js'
 import { listenForAbort } from './operations.js'
-import { type Cursor, checkCovers, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
+import { type Cursor, checkCovers, checkIssuer, decodeCursor, encodeCursor, positionsOf } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
+import type { Position, Positions } from './watch-positions.js'
 import type { WatchSubscriber } from './watch-types.js'
 
 /** A watch is full when it has buffered more than this. */
@@ -47,7 +49,7 @@ interface EventBuffer {
   consumed: number
   /** For each shard, the revision up to which events have been consumed. Other shards are at the group's position. */
   readonly consumedRevisions: Map<number, number>
-  /** The shards whose history after these events has been compacted. */
+  /** The shards whose history after these events has been compacted or replaced. */
   gap: readonly OldestPosition[]
 }
 
@@ -85,7 +87,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   #isAtBookmark = false
   #end: { readonly error: unknown } | 'closed' | null = null
   /** The positions at the time when the watch ended. */
-  #finalPositions: ReadonlyMap<number, number> | null = null
+  #finalPositions: Positions | null = null
   /** Serializes concurrent calls of `next`. */
   #lastNext: Promise<unknown> = Promise.resolve()
   /** Ends the consumer's wait. It may be called again afterwards. */
@@ -132,7 +134,8 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   #subscribe(range: KeyRange): void {
     this.#groups = this.#hub.groupsOf(range)
     if (this.#start === null) this.#unstartedGroups = this.#groups.size
-    for (const group of this.#groups.keys()) this.#hub.group(group).add(this, this.#start?.positions ?? null)
+    const positions = this.#start && positionsOf(this.#start)
+    for (const group of this.#groups.keys()) this.#hub.group(group).add(this, positions)
   }
 
   get #isSubscribed(): boolean {
@@ -154,26 +157,30 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     return this.#encode(this.#finalPositions ?? this.#positions())
   }
 
-  #encode(positions: ReadonlyMap<number, number>): string {
+  #encode(positions: Positions, skipped = this.#start?.skipped ?? []): string {
     const { clusterId = this.#cluster.clusterId(), shards = this.#hub.source.shards() } = this.#start ?? {}
     return encodeCursor({
       clusterId,
       shards,
       range: textRangeOf(this.#range),
-      positions,
-      skipped: this.#start?.skipped ?? [],
+      positions: new Map(positions.entries().map(([shard, { revision }]) => [shard, revision])),
+      runs: new Map(positions.entries().map(([shard, { run }]) => [shard, run])),
+      skipped,
     })
   }
 
-  #positions(): Map<number, number> {
-    if (!this.#isSubscribed) return new Map(this.#start?.positions)
-    const positions = new Map<number, number>()
+  #positions(): Map<number, Position> {
+    if (!this.#isSubscribed) return new Map(this.#start && positionsOf(this.#start))
+    const positions = new Map<number, Position>()
     const merged = this.#buffers.get(mergedGroup)?.consumedRevisions
     for (const [group, shards] of this.#groups) {
       const consumedRevisions = this.#buffers.get(group)?.consumedRevisions
       const poller = this.#hub.group(group)
-      for (const shard of shards)
-        positions.set(shard, merged?.get(shard) ?? consumedRevisions?.get(shard) ?? poller.position(this, shard)!)
+      for (const shard of shards) {
+        // The run of the last page also vouches for the events in the buffer.
+        const { revision, run } = poller.position(this, shard)!
+        positions.set(shard, { revision: merged?.get(shard) ?? consumedRevisions?.get(shard) ?? revision, run })
+      }
     }
     return positions
   }
@@ -202,7 +209,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     const removed = [...previous.keys()].filter((group) => !isSame(group))
     const added = [...groups.keys()].filter((group) => !isSame(group))
     if (removed.length + added.length === 0) return
-    const positions = new Map<number, number>()
+    const positions = new Map<number, Position>()
     for (const group of removed) {
       for (const shard of previous.get(group)!) {
         const position = this.#hub.group(group).position(this, shard)
@@ -416,10 +423,16 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
 
   #compacted(missed: readonly OldestPosition[]): CompactedError {
     const positions = this.#positions()
-    for (const { shard, after: position } of missed) positions.set(shard, position)
+    const isReplaced = missed.some(({ shard, after }) => positions.get(shard)!.revision >= after)
+    const cause = isReplaced
+      ? 'The store does not have the history that the watch has followed, probably because it was reverted to an older copy'
+      : 'Events that the watch has not seen have been compacted'
+    for (const { shard, after, run = noRun } of missed) positions.set(shard, { revision: after, run })
+    // In another history, the skipped revisions are other writes.
+    const skipped = this.#start?.skipped.filter(([shard]) => !missed.some((each) => each.shard === shard))
     return new CompactedError(
-      'Events that the watch has not seen have been compacted: read the current values, then start a new watch',
-      this.#encode(positions),
+      `${cause}: read the current values, then start a new watch`,
+      this.#encode(positions, skipped),
     )
   }
 

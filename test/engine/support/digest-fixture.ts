@@ -25,6 +25,7 @@ import { encodeInteger } from '../../../src/kv/codec/integer.js'
 import { encodeMoveEntry, MoveAction, type MovedRecord } from '../../../src/kv/codec/move-entry.js'
 import { encodeRestoreEntry, RestoreAction } from '../../../src/kv/codec/restore-entry.js'
 import { encodeRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
+import { encodeRunEntry } from '../../../src/kv/codec/run-entry.js'
 import { encodeTransaction, StepKind } from '../../../src/kv/codec/transaction.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import { EntryKind } from '../../../src/raft/types.js'
@@ -248,6 +249,7 @@ export class RandomLog {
     if (this.#hasMoves && random.chance(0.3)) return this.#moveStep(shard % 2)
     if (random.chance(0.1)) return encodeExpiryEntry(await this.#expired(shard))
     if (random.chance(0.05)) return encodeRetentionEntry({ stampMs: 0, untilMs: this.#timeMs + 500, shards: [shard] })
+    if (random.chance(0.05)) return encodeRunEntry(random.integer(1, 1_000_000))
     if (random.chance(0.03))
       return encodeBarrierEntry(random.pick(Object.values(BarrierAction)), Buffer.alloc(8, random.integer(0, 1)))
     if (random.chance(0.15)) return this.#commitStep(shard)

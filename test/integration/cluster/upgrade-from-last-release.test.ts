@@ -1,8 +1,10 @@
 /**
- * Upgrades a cluster of a real build of the last release one node at a time, on real directories and sockets. It uses
- * only public calls, so it applies unchanged to each new entry of `releaseCommits`.
+ * Upgrades a cluster of a real build of the last release one node at a time, on real directories and sockets. It calls
+ * the nodes only in public ways, so it applies unchanged to each new entry of `releaseCommits`.
  */
 import { expect } from 'chai'
+import { noRun } from '../../../src/kv/codec/run-entry.js'
+import { decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { until } from '../../support/conditions.js'
 import { ProxiedCluster, patient } from '../../support/proxied-cluster.js'
@@ -28,6 +30,10 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
         CheckedWorkload.start(currentBuild, newClient, 'client 1', shared),
       ])
 
+      const counters = [oldClient, newClient].map(({ kv }) => kv.watch({ key: 'a' }))
+      await Promise.all(counters.map(({ ready }) => ready))
+      const firstCursors = counters.map(({ cursor }) => cursor)
+
       let transactions = 0
       const expectService = async () => {
         await Promise.all(workloads.map((workload) => workload.progress()))
@@ -52,6 +58,14 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
           await expectService()
         }
         await Promise.all(workloads.map((workload) => workload.stop()))
+        const resumed = firstCursors.map((cursor) => newClient.kv.watch({ key: 'a', cursor }))
+        for (const watch of [...counters, ...resumed]) {
+          let count = 0
+          for await (const _ of watch) if (++count === transactions) break
+          expect(count).to.equal(transactions)
+        }
+        await using upgraded = newClient.kv.watch({ key: 'a', cursor: counters[1]!.cursor })
+        await until(() => !new Set(decodeCursor(upgraded.cursor).runs!.values()).has(noRun), 'the cursor names a run')
       } finally {
         await Promise.allSettled(workloads.map((workload) => workload.close()))
       }

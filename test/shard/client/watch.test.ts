@@ -9,6 +9,7 @@ import { rangeOf } from '../../../src/kv/calls/ranges.js'
 import { HistoryMissingError, type WatchRequest, type WatchSection } from '../../../src/kv/codec/watch-protocol.js'
 import type { TextRange } from '../../../src/kv/footprint.js'
 import type { WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
 import { checkIssuer, decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'
@@ -399,7 +400,73 @@ describe('WatchStream', () => {
   })
 })
 
+describe('a watch with runs', () => {
+  const key = 'k'
+  const shard = shardOf(Buffer.from(key), shards)
+  const group = new Groups().owners[shard]!
+  const resume = (groups: Groups, revision: number, run: number, skipped: [number, number][] = []) => {
+    const [positions, runs] = [new Map([[shard, revision]]), new Map([[shard, run]])]
+    const cursor = encodeCursor({ clusterId, shards, range: { gte: '', lt: null }, positions, runs, skipped })
+    return groups.watch({ key, cursor })
+  }
+  const refusal = (run: number, lastRevision: number) =>
+    new HistoryMissingError([{ shard, after: 0, latest: 20, run: 9, limits: [{ run, lastRevision }] }])
+
+  it('fails alone if its position is of another history than those that share its poll', async () => {
+    const groups = new Groups()
+    const [lost, early, other] = [resume(groups, 8, 1), resume(groups, 5, 1), resume(groups, 8, 2)]
+    await groups.begin(group, 20)
+    const first = await groups.next(group)
+    expect(first.request.claims).to.deep.equal([
+      { shard, run: 1, revision: 8 },
+      { shard, run: 2, revision: 8 },
+    ])
+    first.fail(refusal(1, 5))
+    expect(await take(lost, 1).catch((error) => error)).to.be.instanceOf(CompactedError)
+    const second = await groups.next(group)
+    expect(second.request.claims).to.deep.include({ shard, run: 1, revision: 5 })
+    second.answer([{ shard, position: 20, run: 9, events: [] }])
+    expect((await groups.next(group)).request.claims).to.deep.equal([{ shard, run: 9, revision: 20 }])
+    for (const { cursor } of [early, other]) expect(decodeCursor(cursor).runs).to.deep.equal(new Map([[shard, 9]]))
+  })
+
+  it('claims the revisions that its snapshot has shown, and skips none of another history', async () => {
+    const groups = new Groups()
+    const watch = resume(groups, 5, 1, [[shard, 7]])
+    await groups.begin(group, 20)
+    const poll = await groups.next(group)
+    expect(poll.request.claims).to.deep.equal([{ shard, run: 1, revision: 7 }])
+    poll.fail(refusal(1, 6))
+    const { oldest } = await take(watch, 1).catch((error) => error)
+    expect(decodeCursor(oldest)).to.deep.include({ skipped: [], runs: new Map([[shard, 9]]) })
+  })
+
+  it('is not in sync with another run before that has vouched for its position', async () => {
+    const groups = new Groups()
+    const watch = resume(groups, 8, 1)
+    await groups.begin(group, 20)
+    await groups.next(group)
+    const consumed = watch.consume(() => {}).catch((error) => error)
+    const synced = watch.sync()
+    ;(await groups.next(group)).answer([{ shard, position: 6, run: 9, events: [] }])
+    const again = await groups.next(group)
+    expect(again.request.claims).to.deep.equal([{ shard, run: 1, revision: 8 }])
+    again.fail(refusal(1, 5))
+    expect(await synced).to.equal(false)
+    expect(await consumed).to.be.instanceOf(CompactedError)
+  })
+})
+
 describe('watch cursors', () => {
+  it('list each run once', () => {
+    const all = Array.from({ length: 64 }, (_, shard) => shard)
+    const positions = new Map(all.map((shard) => [shard, 1000]))
+    const runs = new Map(all.map((shard) => [shard, 2 ** 48 - 1 - (shard % 2)]))
+    const cursor = encodeCursor({ clusterId, shards: 64, range: { gte: '', lt: null }, positions, runs, skipped: [] })
+    expect(decodeCursor(cursor)).to.deep.include({ positions, runs })
+    expect(cursor.length - cursorOf(64, positions).length).to.equal(16)
+  })
+
   it('round-trip, and malformed ones are rejected', async () => {
     const positions = fc.uniqueArray(fc.tuple(fc.nat(4000), fc.maxSafeNat()), {
       selector: ([shard]) => shard,

@@ -79,6 +79,8 @@ export class PinPoint {
     number,
     { readonly revision: number; readonly timeMs: number; readonly downtimeMs: number }
   >()
+  /** For a cursor: by shard, a run that vouches for the revision, and for the later ones that belong to the snapshot. */
+  readonly runs = new Map<number, number>()
   /** The writes of the transactions that were committed, but not resolved. */
   readonly committed = new OldVersions()
   commits: string[] = []
@@ -97,7 +99,8 @@ export class PinPoint {
     const revisions = [...this.shards].map(([shard, { revision }]) => [shard, revision] as const)
     const parts = this.parts.map(({ id, home }) => ({ id, home }))
     const timesMs = [...this.shards.values()].map(({ timeMs, downtimeMs }) => timeMs + downtimeMs)
-    return { index: this.index, revisions, timesMs, commits: this.commits, parts, resolved: this.#resolved }
+    const { index, commits } = this
+    return { index, revisions, runs: [...this.runs], timesMs, commits, parts, resolved: this.#resolved }
   }
 
   /** Whether a record was written after this point, so that its key's old version has been kept already. */

@@ -26,6 +26,7 @@ const versionsPerSlice = 4096
 export interface PinsOptions {
   readonly maxBytes: number
   readonly shards: ShardStates
+  readonly runOf: (shard: number) => number
   /** Whether the group serves a shard, and has all its keys. */
   readonly isComplete: (shard: number) => boolean
   readonly transactionsOf: (shard: number) => TransactionsRecord | undefined
@@ -99,12 +100,13 @@ export class Pins {
   }
 
   #begin(step: Required<PinStep>, point: PinPoint): void {
-    const { shards, isComplete, transactionsOf } = this.#options
+    const { shards, isComplete, transactionsOf, runOf } = this.#options
     if (!step.shards.every(isComplete) || this.open.length + step.pins.length > maxPins) return
     const pins = step.pins.map(({ id, ranges }) => new Pin(id, point, ranges))
     for (const shard of new Set(step.shards)) {
       const state = shards.get(shard)
       point.shards.set(shard, { revision: state.revision, timeMs: shards.timeIn(state), downtimeMs: state.downtimeMs })
+      if (step.purpose === PinPurpose.watch) point.runs.set(shard, runOf(shard))
       const record = transactionsOf(shard)
       for (const id of record?.commits.keys() ?? []) point.commits.push(shortIdOf(id))
       for (const { id, home, writes } of record?.parts.values() ?? [])
@@ -140,6 +142,7 @@ export class Pins {
       const part = point.parts.find((each) => each.shard === shard && !each.outcome && each.id === shortIdOf(id))
       if (part === undefined) continue
       const versions = writes.map(({ name }) => ({ shard, name, record: this.#options.read(name) ?? null }))
+      if (point.runs.has(shard)) point.runs.set(shard, this.#options.runOf(shard))
       part.outcome = { revision, versions }
       point.includeResolved()
     }

@@ -15,6 +15,7 @@ import { GuardsRecord } from './guards-record.js'
 import { HistoryBlock } from './history-block.js'
 import { DeadlineRecord, LeaseRecord } from './lease-record.js'
 import { RestoreRecord } from './restore-record.js'
+import { RunsRecord } from './runs-record.js'
 import { SessionRecord } from './session-record.js'
 import { OwnershipRecord } from './shard-ownership.js'
 import { ShardRecord } from './shard-record.js'
@@ -24,7 +25,7 @@ import { ValueRecord } from './value-record.js'
 
 /**
  * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `clocks`,
- * `guards`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index.
+ * `guards`, `ownership`, `restore`, `time` and `run` are stored in shard ffff, next to the applied index.
  */
 export const RecordType = {
   shard: 0,
@@ -34,6 +35,7 @@ export const RecordType = {
   lease: 4,
   deadline: 5,
   transactions: 6,
+  runs: 8,
   size: sizeType,
   barrier: 0x63,
   clocks: 0x64,
@@ -41,6 +43,7 @@ export const RecordType = {
   ownership: 0x70,
   restore: 0x72,
   time: 0x74,
+  run: 0x75,
 } as const
 
 /** The type under which an index guard travels with a shard. No stored record has it. */
@@ -48,6 +51,8 @@ export const movedGuardType = 7
 
 /** The key of the state's log time. */
 export const timeKey = '\xff\xff\x74'
+/** The key of the group's current run. */
+export const runKey = '\xff\xff\x75'
 /** The key of the group's most recent barrier. */
 export const barrierKey = '\xff\xff\x63'
 /** The key of the members' saved wall clocks. */
@@ -105,6 +110,9 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       return RestoreRecord.decode(reader)
     case RecordType.time:
       return TimeRecord.decode(reader)
+    case RecordType.run:
+    case RecordType.runs:
+      return RunsRecord.decode(reader)
     default:
       throw new CorruptionError(`The state contains a record of unknown type ${key.charCodeAt(2)}`)
   }

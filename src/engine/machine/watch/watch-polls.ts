@@ -12,18 +12,22 @@
  * 5. A request for a shard's current position means that the client has a new watch, which its waiting poll does not
  *    cover. That poll is ended after the response, so that the next poll can include the watch. A sync ends it only
  *    if the client is behind.
+ * 6. A page names a run as it was when its position could be revealed. A local store may still lose a later one.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Refusal } from '../../../kv/codec/kv-protocol.js'
 import type { RangeIndex } from '../../../kv/codec/range-index.js'
+import { noRun } from '../../../kv/codec/run-entry.js'
 import {
   type HistoryEvent,
   maxPollWaitMs,
   type OldestPosition,
+  type RunLimit,
   type WatchRequest,
   type WatchSection,
 } from '../../../kv/codec/watch-protocol.js'
 import type { WatchHistory } from './history.js'
+import type { Runs } from './runs.js'
 import type { WatchList } from './watch-lists.js'
 
 /** The maximum bytes of keys and values that are scanned for one page. */
@@ -38,6 +42,8 @@ interface Poll {
   readonly request: WatchRequest
   /** For each shard, the revision up to which the client has all events. */
   readonly positions: Map<number, number>
+  /** For each shard, a run that vouches for that revision. */
+  readonly runs: Map<number, number>
   readonly maxBytes: number
   readonly reply: PollReply
   cancelTimer: Cancel
@@ -48,10 +54,12 @@ interface WatchedShard {
   readonly polls: Set<Poll>
   /** All events up to this revision have been matched against the waiting polls. */
   notifiedRevision: number
+  notifiedRun: number
 }
 
 export interface WatchPollsOptions {
   readonly history: WatchHistory
+  readonly runs: Pick<Runs, 'latest' | 'lastRevision'>
   readonly revisionOf: (shard: number) => number
 }
 
@@ -81,22 +89,38 @@ export class WatchPolls {
   }
 
   /**
-   * Whether the request has a position that this replica cannot vouch for: "now", or one ahead of the shard, which this
-   * replica may not have reached yet.
+   * Whether the request has a position that this replica cannot vouch for: "now", one ahead of the shard, or one of an
+   * unknown run. This replica may not have reached those yet.
    */
-  needsConfirmation({ positions }: WatchRequest): boolean {
+  needsConfirmation(request: WatchRequest): boolean {
     const { revisionOf } = this.#options
-    return positions.some(({ shard, after, highest }) => after === null || (highest ?? after) > revisionOf(shard))
+    return (
+      request.positions.some(({ shard, after, highest }) => after === null || (highest ?? after) > revisionOf(shard)) ||
+      this.#exceededLimits(request).length > 0
+    )
   }
 
-  /** Returns the shards for which the request's position is older than the history, or ahead of the shard. */
-  missing({ positions }: WatchRequest): OldestPosition[] {
-    const { history, revisionOf } = this.#options
-    return positions.flatMap(({ shard, after, needed = after, highest = after }) => {
+  /** Returns how far the runs reach whose claims this history does not bear out. */
+  #exceededLimits({ claims = [] }: WatchRequest): (RunLimit & { readonly shard: number })[] {
+    const limits = []
+    for (const { shard, run, revision } of claims) {
+      const lastRevision = this.#options.runs.lastRevision(shard, run)
+      if (lastRevision === null || lastRevision < revision) limits.push({ shard, run, lastRevision })
+    }
+    return limits
+  }
+
+  /** Returns the shards for which the request's position is older than the history, or not part of it. */
+  missing(request: WatchRequest): OldestPosition[] {
+    const { history, runs, revisionOf } = this.#options
+    const exceeded = Map.groupBy(this.#exceededLimits(request), ({ shard }) => shard)
+    return request.positions.flatMap(({ shard, after, needed = after, highest = after }) => {
       const oldest = history.oldest(shard)
       const latest = revisionOf(shard)
       const isMissing = Math.min(needed ?? latest, after ?? latest) + 1 < oldest || (highest ?? latest) > latest
-      return isMissing ? [{ shard, after: oldest - 1, latest }] : []
+      const limits = exceeded.get(shard) ?? []
+      if (!isMissing && limits.length === 0) return []
+      return [{ shard, after: oldest - 1, latest, ...(request.claims && { run: runs.latest(shard), limits }) }]
     })
   }
 
@@ -115,7 +139,7 @@ export class WatchPolls {
     this.#lists = lists
     const positions = new Map(request.positions.map(({ shard, after }) => [shard, after ?? revisionOf(shard)]))
     const maxBytes = Math.max(1, Math.min(request.maxBytes, maxPageBytes))
-    const poll: Poll = { list, request, positions, maxBytes, reply, cancelTimer: () => {} }
+    const poll: Poll = { list, request, positions, runs: new Map(), maxBytes, reply, cancelTimer: () => {} }
     const { sections, isTruncated } = this.#collect(poll)
     const isNew = request.positions.some(({ after }) => after === null)
     const before = this.#polls.get(list)
@@ -128,7 +152,10 @@ export class WatchPolls {
     }
     // The client has abandoned its previous poll.
     if (before !== undefined) this.#expire(before)
-    for (const { shard, position } of sections) positions.set(shard, position)
+    for (const { shard, position, run = noRun } of sections) {
+      positions.set(shard, position)
+      poll.runs.set(shard, run)
+    }
     this.#add(poll)
     poll.cancelTimer = runtime.schedule(Math.min(request.waitMs, maxPollWaitMs), () => this.#expire(poll))
   }
@@ -138,7 +165,7 @@ export class WatchPolls {
    * shard that was scanned.
    */
   #collect(poll: Poll): { sections: WatchSection[]; isTruncated: boolean } {
-    const { history, revisionOf } = this.#options
+    const { history, runs, revisionOf } = this.#options
     const sections: WatchSection[] = []
     let bytes = 0
     let scannedBytes = 0
@@ -161,7 +188,7 @@ export class WatchPolls {
         }
         return true
       })
-      sections.push({ shard, events, position: isTruncated ? position : revisionOf(shard) })
+      sections.push(sectionOf(poll, shard, isTruncated ? position : revisionOf(shard), runs.latest(shard), events))
     }
     return { sections, isTruncated }
   }
@@ -174,7 +201,8 @@ export class WatchPolls {
   #watch(shard: number): WatchedShard {
     let watched = this.#shards.get(shard)
     if (watched === undefined) {
-      watched = { polls: new Set(), notifiedRevision: this.#options.revisionOf(shard) }
+      const { runs, revisionOf } = this.#options
+      watched = { polls: new Set(), notifiedRevision: revisionOf(shard), notifiedRun: runs.latest(shard) }
       this.#shards.set(shard, watched)
       this.#options.history.shard(shard).isWatched = true
     }
@@ -198,7 +226,7 @@ export class WatchPolls {
    * revealed, before any other reader sees them.
    */
   wake(): void {
-    const { history, revisionOf } = this.#options
+    const { history, runs, revisionOf } = this.#options
     if (!history.hasWoken) return
     const matched = new Set<Poll>()
     const behind = new Set<Poll>()
@@ -226,21 +254,27 @@ export class WatchPolls {
     for (const poll of matched) if (!behind.has(poll)) this.#respond(poll)
     for (const shard of woken) {
       const watched = this.#shards.get(shard)
-      if (watched !== undefined) watched.notifiedRevision = revisionOf(shard)
+      if (watched === undefined) continue
+      watched.notifiedRevision = revisionOf(shard)
+      watched.notifiedRun = runs.latest(shard)
     }
   }
 
   /** Advances a poll's positions to the notified revisions, up to which no event matched it. */
   #advance(poll: Poll): void {
-    for (const [shard, position] of poll.positions)
-      poll.positions.set(shard, Math.max(position, this.#shards.get(shard)!.notifiedRevision))
+    for (const [shard, position] of poll.positions) {
+      const { notifiedRevision, notifiedRun } = this.#shards.get(shard)!
+      if (notifiedRevision <= position) continue
+      poll.positions.set(shard, notifiedRevision)
+      poll.runs.set(shard, notifiedRun)
+    }
   }
 
   #expire(poll: Poll): void {
     this.#advance(poll)
     this.#remove(poll)
     poll.reply(
-      [...poll.positions].map(([shard, position]) => ({ shard, position, events: [] })),
+      [...poll.positions].map(([shard, position]) => sectionOf(poll, shard, position, poll.runs.get(shard)!, [])),
       null,
     )
   }
@@ -264,4 +298,15 @@ export class WatchPolls {
       poll.reply(null, refusal)
     }
   }
+}
+
+/** Only a request with claims gets runs, which a client of 0.4.0 could not read. */
+function sectionOf(
+  { request }: Poll,
+  shard: number,
+  position: number,
+  run: number,
+  events: HistoryEvent[],
+): WatchSection {
+  return request.claims === undefined ? { shard, position, events } : { shard, position, events, run }
 }

@@ -5,6 +5,7 @@
  * is decoded again for each read. So is an unreadable value, which therefore fails only the reads that need it.
  */
 import { isUtf8 } from 'node:buffer'
+import { crc32 } from 'node:zlib'
 import { notify } from '../../../base/background.js'
 import { asBuffer, fromLatin1, toBytes, toLatin1 } from '../../../base/bytes.js'
 import { RefusedError } from '../../../base/errors.js'
@@ -24,6 +25,8 @@ export interface MirrorEntry<Value> {
   /** The stored bytes as Latin-1, in place of `value`. A small buffer would keep its whole pool in memory. */
   readonly encoded: string | undefined
   readonly revision: number
+  /** The CRC-32 of the stored value. A store that was reverted gives the same revision to another write. */
+  readonly checksum: number
   readonly bytes: number
 }
 
@@ -67,17 +70,24 @@ export class MirrorEntries<Value, Key> {
     return encoded === undefined ? value! : format.decodeValue(toBytes(format.keyOf(key)), fromLatin1(encoded))
   }
 
+  /** Like `decode`, but returns the present entry if it is of the same write. */
+  reuseOrDecode(name: string, stored: KeyValue): MirrorEntry<Value> | undefined {
+    const known = this.byName.get(name)
+    return known?.revision === stored.revision && known.checksum === crc32(stored.value) ? known : this.decode(stored)
+  }
+
   /** Returns undefined for an entry that the application wants to skip. */
   decode(stored: KeyValue): MirrorEntry<Value> | undefined {
     const { format, onUnreadable } = this.#options
     const { key, revision } = stored
     const bytes = key.length + stored.value.length + entryOverheadBytes
+    const checksum = crc32(stored.value)
     try {
       const decoded = format.decode(stored).value
       // Each read of an asynchronous codec gets a promise of its own, so nothing awaits this one.
       if (decoded instanceof Promise) decoded.catch(() => {})
       const value = frozenCopy(decoded, 0)
-      if (value !== notPlain) return { value: value as Value, encoded: undefined, revision, bytes }
+      if (value !== notPlain) return { value: value as Value, encoded: undefined, revision, checksum, bytes }
     } catch (error) {
       if (format.skipsKey(key, this.#options)) return undefined
       if (onUnreadable !== undefined) {
@@ -86,7 +96,7 @@ export class MirrorEntries<Value, Key> {
         return undefined
       }
     }
-    return { value: undefined, encoded: toLatin1(stored.value), revision, bytes }
+    return { value: undefined, encoded: toLatin1(stored.value), revision, checksum, bytes }
   }
 
   /** Stores or deletes an entry, and returns the previous one. */

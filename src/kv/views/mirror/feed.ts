@@ -3,7 +3,8 @@
  * and loads again after a gap in the history, and after any refusal. Only closing ends it.
  *
  * Invariants:
- * 1. Each response, and each complete load, is applied in one synchronous step. No key goes back to an earlier value.
+ * 1. Each response, and each complete load, is applied in one synchronous step. No key goes back to an earlier value,
+ *    unless the store does.
  * 2. Listeners run only between those steps, and only while the copy can be read.
  */
 import { inBackground, notify } from '../../../base/background.js'
@@ -117,8 +118,7 @@ export class MirrorFeed<Value, Key> {
       watch = kv.watch({ ...range, cursor: snapshot.cursor, signal }) as DecodingWatch
       for await (const stored of snapshot.scan({ signal, timeoutMs })) {
         const name = entries.nameOf(stored.key)
-        const known = entries.byName.get(name)
-        loaded.set(name, known?.revision === stored.revision ? known : entries.decode(stored))
+        loaded.set(name, entries.reuseOrDecode(name, stored))
         loaded.checkSize()
       }
       signal.throwIfAborted()

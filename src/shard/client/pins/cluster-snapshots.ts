@@ -51,7 +51,10 @@ export class ClusterSnapshots implements SnapshotBackend {
     const { clusterId } = router.map
     const positions = new Map([...reports.values()].flatMap(({ revisions }) => revisions))
     const skipped = [...reports.values()].flatMap(({ resolved }) => resolved)
-    const cursor = withCursor ? encodeCursor({ clusterId, shards: router.shards, range, positions, skipped }) : null
+    const runs = new Map([...reports.values()].flatMap((report) => report.runs ?? []))
+    const cursor = withCursor
+      ? encodeCursor({ clusterId, shards: router.shards, range, positions, runs, skipped })
+      : null
     const pins = [...reports].map(
       ([group, { index, revisions }]) => [group, index, revisions.map(([shard]) => shard)] as const,
     )
