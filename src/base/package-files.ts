@@ -44,13 +44,16 @@ export const packageFileUrl = (path: string): URL => new URL(`../../../${path}`,
 /** Loads a CommonJS dependency of this package synchronously. */
 export const requireDependency = <Exports>(name: string): Exports => createRequire(ownUrl())(name)
 
+/** Qualifies a name, so that it differs between two installations of the package in one process. */
+export const installationName = (name: string): string => `quorate.${name} ${here}`
+
 /**
  * Returns the first value that this installation gave the name. After Jest's `resetModules`, code that is loaded on
  * demand gets new instances of all modules, and must still recognize the objects that the earlier ones created.
  */
 export function sharedAcrossReloads<Value>(name: string, value: Value): Value {
   const shared = globalThis as Record<symbol, Value>
-  const key = Symbol.for(`quorate.${name} ${here}`)
+  const key = Symbol.for(installationName(name))
   if (!(key in shared)) Object.defineProperty(shared, key, { value })
   return shared[key]!
 }

@@ -24,6 +24,8 @@ export interface LockFunction {
 }
 
 export interface StoppableWorker {
+  /** Resolves when the jobs that are running now have finished. */
+  runningJobs(): Promise<unknown>
   close(options: { readonly signal: AbortSignal }): Promise<void>
 }
 
@@ -102,6 +104,8 @@ export class StoreWork {
   /** Aborts when loops over changes should end. */
   readonly watching = sharedController()
   isShuttingDown = false
+  /** False once a shutdown has closed the workers. */
+  allowsWorkers = true
   /** The store's default timeout, for the waits of the layers above it. */
   requestTimeoutMs = 10_000
   /** The store's limits, for the layers that convert a batch. An application's wrapper of a store reveals none. */
@@ -114,3 +118,13 @@ export function workOf(kv: object): StoreWork {
   if (!works.has(kv)) works.set(kv, new StoreWork())
   return works.get(kv)!
 }
+
+const ownWatches = sharedAcrossReloads('ownWatches', new WeakSet<object>())
+
+/** Marks a watch that serves a queue, a lock or a mirror. A shutdown leaves it open for the work that is still running. */
+export function ownWatch<Watch extends object>(watch: Watch): Watch {
+  ownWatches.add(watch)
+  return watch
+}
+
+export const isOwnWatch = (watch: object): boolean => ownWatches.has(watch)

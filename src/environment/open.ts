@@ -6,7 +6,11 @@ import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js
 import { absoluteSetting, withAbsoluteArchive } from '../node/absolute-paths.js'
 import { openWithin } from '../node/lifecycle.js'
 import { nodeShapes } from '../node/option-shapes.js'
+import { recordServers } from '../node/server-traffic.js'
 import type { OpenOptions, Quorate } from './types.js'
+
+// A shutdown must know the requests that began before the store had opened.
+recordServers()
 
 const load = onDemand(() => import('./open-configured.js'))
 

@@ -3,6 +3,7 @@
 import type { RetryOptions } from '../base/retry.js'
 import { backoff, jitter } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
+import { ownWatch } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { KV, Watch, WatchChange, WatchOptions } from '../kv/kv.js'
 
@@ -72,7 +73,7 @@ export async function untilDeleted(
 
 function openWatch(kv: KV, options: WatchOptions): Watch | null {
   try {
-    return typeof kv.watch === 'function' ? kv.watch(options) : null
+    return typeof kv.watch === 'function' ? ownWatch(kv.watch(options)) : null
   } catch {
     return null
   }

@@ -9,8 +9,12 @@ import { openWithin } from './lifecycle.js'
 import type { LocalStore } from './local-store.js'
 import { nodeShapes } from './option-shapes.js'
 import type { LocalOptions } from './options.js'
+import { recordServers } from './server-traffic.js'
 
 export type { LocalEvents, LocalStore } from './local-store.js'
+
+// A shutdown must know the requests that began before the store had opened.
+recordServers()
 
 const loadStore = onDemand(() => import('./local-store.js'))
 

@@ -225,10 +225,10 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Shuts down gracefully, and then closes. The readiness probe fails and queue workers take no more jobs. Running
-   * requests of `server`, queue jobs, functions of locks and calls of `undoOutput` may finish. Then waits for locks
-   * reject with ClosedError, watches end without an error, and a member hands over its leadership. Later calls share the
-   * first one's result.
+   * Shuts down gracefully, and then closes. The readiness probe fails. Running requests of `server`, queue jobs,
+   * functions of locks and calls of `undoOutput` may finish, and queue workers take jobs until the requests have.
+   * Watches end without an error, but a load of `follow` and waits for locks reject with ClosedError. A member hands
+   * over its leadership. Later calls share the first one's result.
    *
    * At the deadline, the signals of the remaining work abort, its jobs return to their queues, and its locks are left
    * to expire. Work that awaits `shutdown` itself therefore waits until then.

@@ -19,6 +19,10 @@ import { openWithin } from './lifecycle.js'
 import type { Node } from './node.js'
 import { nodeShapes } from './option-shapes.js'
 import type { MemberOptions, NodeOptions } from './options.js'
+import { recordServers } from './server-traffic.js'
+
+// A shutdown must know the requests that began before the store had opened.
+recordServers()
 
 const load = {
   checks: onDemand(() => import('./check-node-values.js')),

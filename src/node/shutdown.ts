@@ -4,20 +4,22 @@
  * Invariants:
  * 1. Locks are granted until the work that was running at the start has ended, because that work may need them. Nothing
  *    tells its calls from those of others.
- * 2. No work is awaited beyond the deadline, and the store is closed whatever happens.
+ * 2. Queue workers run until the requests have finished, because a request may await a job.
+ * 3. No work is awaited beyond the deadline, and the store is closed whatever happens.
  */
 
 import type { Server } from 'node:http'
+import type { Http2SecureServer, Http2Server } from 'node:http2'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
-import { type Runtime, runtimeOf } from '../base/runtime.js'
+import { type Runtime, runtimeOf, systemRuntime } from '../base/runtime.js'
 import { closingSignals, linkSignals } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
-import { endKeepAlive, stopListening } from './close-server.js'
+import { ServerDrain } from './close-server.js'
 import { nodeShapes } from './option-shapes.js'
 
 /** Options of `shutdown`. */
@@ -26,8 +28,8 @@ export interface ShutdownOptions {
   readonly timeoutMs?: number | undefined
   /** Ends the wait early, as the timeout does. */
   readonly signal?: AbortSignal | undefined
-  /** The application's `node:http` or `node:https` server. It is closed, and its requests may finish. Default: none. */
-  readonly server?: Server | undefined
+  /** The application's HTTP, HTTPS or HTTP/2 server. It is closed, and its requests may finish. Default: none. */
+  readonly server?: Server | Http2Server | Http2SecureServer | undefined
   /**
    * How long to keep serving while the readiness probe fails, in milliseconds, so that load balancers send new requests
    * elsewhere first. Default: 0.
@@ -39,6 +41,11 @@ export interface ShutdownOptions {
 export interface ShutdownResult {
   /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time, and the archive has their writes. */
   readonly finished: boolean
+  /**
+   * Present if requests of `server` lost their connection, and were not seen to finish: how many. Their handlers may
+   * still have been running, so `finished` is false.
+   */
+  readonly unconfirmedRequests?: number
   /** Present if the store has an archive, and could not store a last restore point: why not. */
   readonly archiveError?: string
 }
@@ -54,7 +61,7 @@ const abortGraceMs = 250
 export class Shutdown {
   readonly #client: KvClient
   readonly #close: () => Promise<ArchiveStatus | undefined>
-  #server: Server | undefined
+  #server: ShutdownOptions['server']
   #running: Promise<ShutdownResult> | undefined
 
   /** `close` resolves to the final state of the archive. */
@@ -85,7 +92,7 @@ export class Shutdown {
     const result = await this.#finishWork(options).finally(async () => {
       archiveError = (await this.#close())?.closeError
     })
-    return archiveError === undefined ? result : { finished: false, archiveError }
+    return archiveError === undefined ? result : { ...result, finished: false, archiveError }
   }
 
   async #finishWork(options: ShutdownOptions): Promise<ShutdownResult> {
@@ -95,20 +102,25 @@ export class Shutdown {
     const timeout = { runtime, timeoutMs: drainMs + timeoutMs, reason: shuttingDown }
     const { signal, release } = linkSignals([options.signal, closingSignals.get(client)], timeout)
     work.isShuttingDown = true
-    if (server !== undefined) endKeepAlive(server)
-    if (drainMs > 0) await pause(runtime, drainMs, signal).catch(() => {})
-    const jobs = Promise.all([...work.workers].map((worker) => worker.close({ signal })))
-    const hasResponded = server && stopListening(server, runtime)
-    const started = [...work.functions]
-    await waitFor(work, runtime, () => signal.aborted || !started.some(({ isRunning }) => isRunning))
-    await jobs
-    work.watching.abort(shuttingDown())
-    if (hasResponded !== undefined) {
-      // A response that streams a watch ends only with it.
-      client.endWatches()
-      await waitFor(work, runtime, () => signal.aborted || hasResponded())
-      server?.closeAllConnections?.()
+    // Sockets live in real time, whatever the store's clock is.
+    const drain = server && new ServerDrain(server, systemRuntime)
+    if (drainMs > 0) {
+      drain?.endKeepAlive()
+      await pause(runtime, drainMs, signal).catch(() => {})
     }
+    const hasStartedWorkEnded = trackRunningWork(work)
+    let areWorkersClosed = false
+    const closing = closeServerAndWorkers(drain, work, signal).finally(() => {
+      areWorkersClosed = true
+      work.changes.wakeAll()
+    })
+    while (!signal.aborted && !(areWorkersClosed && hasStartedWorkEnded())) {
+      // A response that streams a watch ends only with it, and such a request may still arrive.
+      if (hasStartedWorkEnded() && drain?.hasRequests) this.#endLoops()
+      await work.changes.wait(runtime, pollMs)
+    }
+    const unconfirmedRequests = await closing
+    work.watching.abort(shuttingDown())
     work.granting.abort(shuttingDown())
     await waitFor(work, runtime, () => signal.aborted || (work.functions.size === 0 && work.undos === 0))
     const finished = !signal.aborted
@@ -119,11 +131,34 @@ export class Shutdown {
     while (client.isBusy && !signal.aborted && runtime.nowMs() < untilMs)
     client.endWatches()
     release()
-    return { finished }
+    return unconfirmedRequests === 0 ? { finished } : { finished: false, unconfirmedRequests }
+  }
+
+  #endLoops(): void {
+    workOf(this.#client).watching.abort(shuttingDown())
+    this.#client.endWatches()
   }
 }
 
 const shuttingDown = () => new ClosedError('The store is shutting down')
+
+/** Returns a function that says whether the queue jobs and functions of locks that are running now have ended. */
+function trackRunningWork({ functions, workers }: StoreWork): () => boolean {
+  const started = [...functions]
+  let haveJobsEnded = false
+  void Promise.all([...workers].map((worker) => worker.runningJobs())).then(() => {
+    haveJobsEnded = true
+  })
+  return () => haveJobsEnded && !started.some(({ isRunning }) => isRunning)
+}
+
+/** Resolves to the number of unconfirmed requests. */
+async function closeServerAndWorkers(drain: ServerDrain | undefined, work: StoreWork, signal: AbortSignal) {
+  const unconfirmedRequests = drain === undefined ? 0 : await drain.close(signal)
+  work.allowsWorkers = false
+  await Promise.all([...work.workers].map((worker) => worker.close({ signal })))
+  return unconfirmedRequests
+}
 
 async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean): Promise<void> {
   while (!isDone()) await work.changes.wait(runtime, pollMs)

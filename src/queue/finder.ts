@@ -9,8 +9,10 @@
  *    again until its request has timed out.
  * 2. A candidate is only a hint. The claim decides who gets the job, so a stale or missing candidate costs only time.
  */
+
 import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
+import { ownWatch } from '../base/store-work.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { Watch, WatchPut } from '../kv/kv.js'
 import { partitionOf, partitionsOf } from '../kv/partitions.js'
@@ -245,7 +247,7 @@ export class JobFinder {
     const { records, runtime, signal } = this.#options
     let watch: Watch | null = null
     try {
-      watch = this.#watch = records.kv.watch({ prefix: records.prefix, signal })
+      watch = this.#watch = ownWatch(records.kv.watch({ prefix: records.prefix, signal }))
       // The sweep finds what changed before the watch began. A watch is not ready while any group is unavailable.
       const cancel = runtime.schedule(maxRoundMs, () => this.sweep())
       watch.ready.finally(cancel).then(

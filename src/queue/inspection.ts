@@ -4,9 +4,11 @@
  * A job moves between keys, and these functions read one key after another. Lists therefore show no single
  * point in time. The calls for one job read again until they see a state that the job really had.
  */
+
 import { CompactedError, InvalidArgumentError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
+import { ownWatch } from '../base/store-work.js'
 import type { KeyValue, WaitOptions, Watch } from '../kv/kv.js'
 import { partitionOf } from '../kv/partitions.js'
 import { describeJob, jobError, storedReason } from './errors.js'
@@ -174,7 +176,7 @@ export async function awaitResult(records: QueueRecords, runtime: Runtime, id: s
   const find = () => retry({ runtime, idempotent: true, delayMs: 200, signal }, () => locate(records, id, { signal }))
   for (let wasQueued = false; ; wasQueued = true) {
     // The watch starts before the read, so that no change falls between them.
-    await using watch = records.kv.watch({ key: records.statusPrefix + id, signal })
+    await using watch = ownWatch(records.kv.watch({ key: records.statusPrefix + id, signal }))
     await watch.ready
     const location = await find()
     if (location === undefined) throw absentJobError(description, id, wasQueued)

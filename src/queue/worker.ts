@@ -19,7 +19,7 @@ import { publicMethods } from '../base/public-calls.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
+import { ownWatch, workOf } from '../base/store-work.js'
 import { tracing } from '../base/tracing.js'
 import { pause, waitAtMost } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
@@ -90,8 +90,8 @@ export class QueueWorker implements AsyncDisposable {
     })
     const work = workOf(records.kv)
     work.workers.add(this)
-    whenAborted(closing, () => inBackground(this.#allFinished().then(() => work.workers.delete(this))))
-    if (signal?.aborted || work.isShuttingDown) this.#stop()
+    whenAborted(closing, () => inBackground(this.runningJobs().then(() => work.workers.delete(this))))
+    if (signal?.aborted || !work.allowsWorkers) this.#stop()
     inBackground(this.#watchCancellations())
     this.#dispatch()
     if (signal === undefined || signal.aborted) return
@@ -118,7 +118,7 @@ export class QueueWorker implements AsyncDisposable {
     // A simulated process may be killed before it cancels the real timer.
     const cancelKeepAlive = runtime === systemRuntime ? keepProcessAlive() : () => {}
     this.#stop()
-    const finished = this.#allFinished()
+    const finished = this.runningJobs()
     const waiting = linkSignals([signal])
     const deadline = pause(runtime, timeoutMs, waiting.signal).catch(() => {})
     const isCutShort = (await Promise.race([finished, deadline])) === undefined
@@ -141,7 +141,8 @@ export class QueueWorker implements AsyncDisposable {
     return this.close()
   }
 
-  #allFinished(): Promise<unknown[]> {
+  /** @internal */
+  runningJobs(): Promise<unknown[]> {
     return Promise.all([...this.#tasks.values()].map(({ done }) => done))
   }
 
@@ -162,7 +163,7 @@ export class QueueWorker implements AsyncDisposable {
     const { records, runtime, closing: signal } = this.#context
     while (!signal.aborted) {
       try {
-        for await (const event of records.kv.watch({ prefix: records.cancelledPrefix, signal })) {
+        for await (const event of ownWatch(records.kv.watch({ prefix: records.cancelledPrefix, signal }))) {
           if (event.type !== 'put') continue
           const { key, value: revision } = records.json.decode(event)
           for (const { claim } of this.#tasks.values())

@@ -154,23 +154,41 @@ describe('stopping a store', () => {
     expect(await failureOf(response.text())).to.be.instanceOf(TypeError)
   })
 
-  it('lets a follower handle its event, and ends its load without an error', async () => {
+  it('lets a follower handle its event, and fails its load, so that a partial copy is not taken for whole', async () => {
     const view = leaving.kv.view('followed/')
     await view.put('a', 1)
+    const types: string[] = []
+    const follow = async () => {
+      for await (const { type } of view.follow()) {
+        void leaving.shutdown()
+        // Meanwhile, the leaving store has no pending call.
+        await failureOf(
+          staying.kv
+            .watch({ key: 'quiet', signal: AbortSignal.timeout(100) })
+            [Symbol.asyncIterator]()
+            .next(),
+        )
+        await view.get('a')
+        types.push(type)
+      }
+    }
+    expect(await failureOf(follow())).to.include({ code: 'CLOSED' })
+    expect(types).to.deep.equal(['reset'])
+  })
+
+  it('ends a follower without an error after its load', async () => {
     const types = []
-    for await (const { type } of view.follow()) {
-      void leaving.shutdown()
-      // Meanwhile, the leaving store has no pending call.
-      await failureOf(
-        staying.kv
-          .watch({ key: 'quiet', signal: AbortSignal.timeout(100) })
-          [Symbol.asyncIterator]()
-          .next(),
-      )
-      await view.get('a')
+    for await (const { type } of leaving.kv.view('empty/').follow()) {
+      if (type === 'loaded') void leaving.shutdown()
       types.push(type)
     }
-    expect(types).to.deep.equal(['reset'])
+    expect(types).to.deep.equal(['reset', 'loaded'])
+  })
+
+  it("fails a mirror's load that the deadline cuts short", async () => {
+    const loading = failureOf(leaving.kv.view('followed/').mirror())
+    await leaving.shutdown({ signal: AbortSignal.abort() })
+    expect(await loading).to.include({ code: 'CLOSED' })
   })
 
   it('waits for pending calls', async () => {

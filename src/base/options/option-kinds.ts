@@ -105,8 +105,8 @@ export const transport: Kind = {
   accepts: (value) => hasMethods(value, 'open', 'send', 'close'),
 }
 export const httpServer: Kind = {
-  expected: 'a server of `node:http`, such as the result of `app.listen()` in Express, or `app.server` in Fastify',
-  accepts: (value) => hasMethods(value, 'close', 'prependListener'),
+  expected: 'an HTTP server of Node.js, such as the result of `app.listen()` in Express, or `app.server` in Fastify',
+  accepts: (value) => hasMethods(value, 'getConnections', 'setTimeout'),
 }
 export const messenger: Kind = {
   expected: 'a messenger, with `request` and `handle` methods',

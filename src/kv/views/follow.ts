@@ -22,7 +22,7 @@ import type { FollowEvent, UnreadableOptions, ViewEntry, ViewFollower, ViewWatch
 export interface FollowSource<Value, Key> extends UnreadableOptions<Key> {
   readonly format: ViewFormat<Value, Key>
   readonly runtime: Runtime
-  /** Aborts when the store is shutting down. A load then ends as a watch does. */
+  /** Aborts when the store is shutting down. A load then throws its reason, because the consumer's copy is partial. */
   readonly shutdown: AbortSignal
   snapshot(signal: AbortSignal): Promise<Snapshot>
   watch(cursor: string, signal: AbortSignal): ViewWatch<Value, Key>
@@ -71,7 +71,8 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
         }
       }
     } catch (error) {
-      if (error !== closed && !(error instanceof ClosedError && this.#source.shutdown.aborted)) throw error
+      const isShutDown = this.#watch !== null && error instanceof ClosedError && this.#source.shutdown.aborted
+      if (error !== closed && !isShutDown) throw error
     } finally {
       await this.close()
     }

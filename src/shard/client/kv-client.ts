@@ -166,7 +166,7 @@ export class KvClient implements Store, Partitioned {
     return this.#runningTransactions > 0 || this.#sender.isBusy || this.#watches.isBusy
   }
 
-  /** @internal Ends the loops over watches without an error. Mirrors go on. */
+  /** @internal Ends the loops over watches without an error. Mirrors, queues and locks go on. */
   endWatches(): void {
     this.#watches.endAll()
   }

@@ -11,6 +11,7 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import { isOwnWatch } from '../../base/store-work.js'
 import { type KeyRange, RangeIndex } from '../../kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import { shardOfRange } from '../../kv/sharding.js'
@@ -129,9 +130,9 @@ export class WatchHub implements WatchGroupHost {
     }
   }
 
-  /** Ends the watches that are consumed by iteration. */
+  /** Ends the application's watches. */
   endAll(): void {
-    this.#ended = [...this.#ended, ...this.#ranges.keys()].filter(({ takesBatches }) => !takesBatches)
+    this.#ended = [...this.#ended, ...this.#ranges.keys()].filter((watch) => !isOwnWatch(watch))
     for (const watch of this.#ended) watch.end()
   }
 

@@ -7,11 +7,13 @@
  *    unless the store does.
  * 2. Listeners run only between those steps, and only while the copy can be read.
  */
+
 import { inBackground, notify } from '../../../base/background.js'
 import { ClosedError, CompactedError } from '../../../base/errors.js'
 import { backoff, isTransient, jitter } from '../../../base/retry.js'
 import { type Cancel, queueMicrotask, runtimeOf } from '../../../base/runtime.js'
 import { closingSignals, type LinkedSignal, linkSignals, sharedController, whenAborted } from '../../../base/signals.js'
+import { ownWatch } from '../../../base/store-work.js'
 import { pause } from '../../../base/waiting.js'
 import type { ExtendedKV } from '../../extended-kv.js'
 import type { DecodingWatch, WatchChange } from '../../kv.js'
@@ -115,7 +117,7 @@ export class MirrorFeed<Value, Key> {
     const loaded = new MirrorEntries(this.#options)
     let watch: DecodingWatch | undefined
     try {
-      watch = kv.watch({ ...range, cursor: snapshot.cursor, signal }) as DecodingWatch
+      watch = ownWatch(kv.watch({ ...range, cursor: snapshot.cursor, signal })) as DecodingWatch
       for await (const stored of snapshot.scan({ signal, timeoutMs })) {
         const name = entries.nameOf(stored.key)
         loaded.set(name, entries.reuseOrDecode(name, stored))
