@@ -34,8 +34,8 @@ spec:
   # The initial members wait for each other, so the first pod would never become ready if they started one by one.
   podManagementPolicy: Parallel
   # A rolling update of parallel pods may stop one while another is down. docs/operations/deployment.md has the loop
-  # that replaces them instead.
-  updateStrategy: { type: OnDelete }
+  # that replaces them instead. The null removes the default from a StatefulSet that exists already.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   selector: { matchLabels: { app: visits } }
   template:
     metadata: { labels: { app: visits } }

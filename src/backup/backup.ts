@@ -21,6 +21,7 @@ import { backupIdBytes } from '../kv/codec/restore-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
 import { keysToWrite } from './archive/settings.js'
 import { BackupEncoder, type BackupHead } from './format.js'
+import type { RestoreInput } from './input.js'
 
 const loadEncryption = onDemand(() => import('./encrypted-backup.js'))
 
@@ -57,6 +58,17 @@ export interface BackupPart {
  * @internal
  */
 export type ReadKey = () => EncryptionOptions['encryptionKey'] | undefined
+
+/**
+ * What `open` takes from its environment for the calls `backup` and `restore` of a store.
+ *
+ * @internal
+ */
+export interface BackupEnvironment {
+  readonly readKey: ReadKey
+  /** Adds the `AWS_*` variables to an input on S3. */
+  completeInput(input: RestoreInput): RestoreInput
+}
 
 /**
  * What a store knows about its encryption.

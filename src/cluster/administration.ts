@@ -12,7 +12,7 @@
 
 import type { Writable } from 'node:stream'
 import { decode } from '@msgpack/msgpack'
-import type { BackupOptions, BackupProgress, ReadKey, StoreEncryption } from '../backup/backup.js'
+import type { BackupEnvironment, BackupOptions, BackupProgress, StoreEncryption } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
@@ -138,6 +138,7 @@ const maxRequestIdLength = 64
 export class Administration {
   readonly #options: AdministrationOptions
   #encryption: StoreEncryption | undefined
+  #environment: BackupEnvironment | undefined
   readonly #backups: ClusterBackups
   readonly #leaders: Leaders
 
@@ -538,9 +539,10 @@ export class Administration {
     return totals
   }
 
-  /** @internal Replaces the default key of `backup`. */
-  useBackupKey(readKey: ReadKey): void {
-    this.#encryption &&= { ...this.#encryption, readKey }
+  /** @internal Replaces the default key of `backup`, and the variables of `restore`. */
+  useEnvironment(environment: BackupEnvironment): void {
+    this.#environment = environment
+    this.#encryption &&= { ...this.#encryption, readKey: environment.readKey }
   }
 
   /**
@@ -570,7 +572,8 @@ export class Administration {
    * await node.cluster.restore('./backup')
    */
   async restore(input: RestoreInput, options?: RestoreOptions): Promise<RestoreSummary> {
-    return this.#backups.restore(input, checkOptions(backupShapes.restore, options))
+    const source = this.#environment?.completeInput(input) ?? input
+    return this.#backups.restore(source, checkOptions(backupShapes.restore, options))
   }
 
   /**

@@ -4,9 +4,9 @@
  * Invariant: it fails on a directory that has a store, so a script that runs it at every start fails at the first
  * restart, long before a volume is lost.
  */
-import { resolve } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { systemRuntime } from '../base/runtime.js'
+import { absoluteSetting } from '../node/absolute-paths.js'
 import type { Command } from './command.js'
 
 export const init: Command = {
@@ -17,9 +17,9 @@ export const init: Command = {
   examples: ['quorate init ./data/a'],
   run: async ([directory]) => {
     if (directory === '') throw new InvalidArgumentError('Expected the path of a data directory, got an empty string')
-    const location = resolve(directory!)
+    const location = absoluteSetting('The directory', directory!)
     const [{ createInitFile }, { holdsStore }] = await Promise.all([
-      import('../engine/storage/directory/init-file.js'),
+      import('../engine/storage/directory/directory.js'),
       import('../engine/storage/directory/remains.js'),
     ])
     if (await holdsStore(systemRuntime, location))

@@ -8,6 +8,8 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { keysOf } from '../backup/archive/settings.js'
+import type { RestoreInput } from '../backup/input.js'
+import type { RestoreSource } from '../base/archive-types.js'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
 import { isUrl } from '../base/urls.js'
@@ -43,9 +45,12 @@ export async function openConfigured(
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
     const { store } = await withStatusServer(httpOf(read), options, () => openAs(role, read, options))
-    // The key is read on demand, because a client that takes no backups may lack the key's file.
     const backups = 'cluster' in store ? store.cluster : store
-    backups.useBackupKey(() => read.archiveKeys ?? given.archive?.encryptionKey ?? false)
+    backups.useEnvironment({
+      // The key is read on demand, because a client that takes no backups may lack the key's file.
+      readKey: () => read.archiveKeys ?? given.archive?.encryptionKey ?? false,
+      completeInput: (input) => inputWithAwsVariables(input, environment),
+    })
     return store
   } catch (error) {
     if (error instanceof QuorateError) {
@@ -94,6 +99,13 @@ function withAwsVariables(options: StoreOptions, environment: NodeJS.ProcessEnv,
     ...(s3 && { archive: { ...archive!, s3 } }),
     ...withoutUndefined({ jobStorage: withVariables(environment, jobStorage, true) }),
   }
+}
+
+function inputWithAwsVariables(input: RestoreInput, environment: NodeJS.ProcessEnv): RestoreInput {
+  const source = (typeof input === 'string' ? { from: input } : input) as RestoreSource
+  if (!isUrl(source?.from)) return input
+  const s3 = withVariables(environment, source.s3, true)
+  return s3 === source.s3 ? input : { ...source, s3 }
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {

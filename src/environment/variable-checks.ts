@@ -8,7 +8,7 @@
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { likelyName } from '../base/options/messages.js'
-import { refuseShellSyntax } from '../base/shell-syntax.js'
+import { refuseShellSyntax } from '../base/options/options.js'
 import { knownVariables, mayBeEmpty, pathVariables } from './setting-table.js'
 
 /** Throws InvalidArgumentError if a variable is empty, unexpanded or misspelled. */
@@ -26,7 +26,7 @@ export function checkVariables(environment: NodeJS.ProcessEnv): void {
 /** Checks the value of a variable, or of its flag. `label` names the one that was used. */
 export function checkExpanded(variable: string, label: string, value: string): void {
   // A secret may have any characters, but one that is only a reference could be guessed.
-  const isReference = /^["']?\$(?:\{.*\}|\(.*\))["']?$/.test(value.trim())
+  const isReference = /^["']?(?:\$\{.*\}|\$\(.*\)|\$[A-Z_][A-Z\d_]*|%[A-Za-z_]\w*%|\{\{.*\}\})["']?$/.test(value.trim())
   if (isReference || pathVariables.includes(variable)) refuseShellSyntax(label, value)
 }
 

@@ -2,7 +2,7 @@
 
 import { isAbsolute, resolve } from 'node:path'
 import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
-import { refuseShellSyntax } from '../base/shell-syntax.js'
+import { refuseShellSyntax } from '../base/options/options.js'
 import { isUrl } from '../base/urls.js'
 
 /** A value that cannot be resolved is returned as it is, so that the code that uses it reports the error. */

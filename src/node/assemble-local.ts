@@ -48,7 +48,7 @@ export interface LocalParts {
   readonly locks: ReturnType<typeof createNodeLocks>
   readonly runner: JobRunner
   readonly archiver: Archiver | undefined
-  readKey: ReadKey
+  readonly readKey: ReadKey
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */

@@ -14,6 +14,7 @@ import { createNodeLocks } from '../lock/locks.js'
 import type { Placement } from '../mapreduce/api/runner-context.js'
 import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import { statusOfCluster } from '../status/cluster-status.js'
+import { notReadyReasons } from '../status/findings.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
 import { encryptionOf } from './archiving.js'
@@ -27,7 +28,10 @@ import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
 export interface NodeBase
-  extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor' | 'clusterStatus' | 'shutdown'> {
+  extends Omit<
+    NodeParts,
+    'locks' | 'runner' | 'cluster' | 'health' | 'notReadyReasons' | 'monitor' | 'clusterStatus' | 'shutdown'
+  > {
   readonly keeper: MapEditor
   readonly checkState: CoordinatorOptions['state']
   readonly createHealth: (runningJobs: () => readonly JobStatus[]) => Health
@@ -68,7 +72,17 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const clusterStatus: NodeParts['clusterStatus'] = (wait) =>
     statusOfCluster({ ...base, own: () => monitor.status() }, wait)
   const shutdown = new Shutdown(client, () => node.close().then(() => node.status().archive))
-  const node: Node = new Node({ ...base, locks, runner, cluster, health, monitor, clusterStatus, shutdown })
+  const node: Node = new Node({
+    ...base,
+    locks,
+    runner,
+    cluster,
+    health,
+    notReadyReasons,
+    monitor,
+    clusterStatus,
+    shutdown,
+  })
   return node
 }
 

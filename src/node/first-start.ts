@@ -6,7 +6,7 @@
  */
 import type { StartupPlan } from '../cluster/bootstrap/startup.js'
 import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
-import { hasInitFile, lacksInitError, removeInitFile } from '../engine/storage/directory/init-file.js'
+import { hasInitFile, lacksInitError } from '../engine/storage/directory/init-file.js'
 import { checkEmptyStart } from './archiving.js'
 import type { MemberOptions } from './options.js'
 
@@ -33,5 +33,5 @@ export async function admitStartupPlan(
   }
   // The first start may have been interrupted between storing the identity and deleting the file.
   else if (plan.stored !== undefined && directory.pendingAdmission()?.kind !== 'founding')
-    await removeInitFile(location)
+    await directory.removeInitFile()
 }

@@ -13,7 +13,7 @@
 
 import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
-import type { BackupOptions, BackupProgress, ReadKey } from '../backup/backup.js'
+import type { BackupEnvironment, BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, checkNoRestoreAwaited, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
@@ -119,6 +119,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   readonly restored: RestoreSummary | undefined
   readonly #parts: LocalParts
   readonly #shutdown: Shutdown
+  #environment: BackupEnvironment | undefined
   #failure: unknown = null
   #closing: Promise<void> | null = null
 
@@ -169,13 +170,14 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * await store.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
-    const { engine, runtime, readKey } = this.#parts
+    const { engine, runtime } = this.#parts
+    const { readKey } = this.#environment ?? this.#parts
     return backupLocal(engine, writable, checkOptions(backupShapes.backup, options), runtime, readKey)
   }
 
-  /** @internal Replaces the default key of `backup`. */
-  useBackupKey(readKey: ReadKey): void {
-    this.#parts.readKey = readKey
+  /** @internal Replaces the default key of `backup`, and the variables of `restore`. */
+  useEnvironment(environment: BackupEnvironment): void {
+    this.#environment = environment
   }
 
   /**
@@ -185,7 +187,8 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * await store.restore('./backup')
    */
   async restore(input: RestoreInput, options?: RestoreOptions): Promise<RestoreSummary> {
-    return restoreLocal(this.#parts.engine, input, checkOptions(backupShapes.restore, options), this.#parts.runtime)
+    const source = this.#environment?.completeInput(input) ?? input
+    return restoreLocal(this.#parts.engine, source, checkOptions(backupShapes.restore, options), this.#parts.runtime)
   }
 
   /** Whether disk space is low, or so low that writes are refused. Undefined if the file system reports no size. */

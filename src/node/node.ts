@@ -29,7 +29,6 @@ import type {
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { ClusterStatus } from '../status/cluster-status.js'
-import { notReadyReasons } from '../status/findings.js'
 import type { Monitor } from '../status/monitor.js'
 import type { NodeStatus } from '../status/node-status.js'
 import type { Refusal } from '../transport/rpc/messenger.js'
@@ -64,6 +63,8 @@ export interface NodeParts extends ClusterContext {
   readonly runner: JobRunner
   readonly cluster: Administration
   readonly health: Health
+  /** It is passed in, so that `import 'quorate'` does not load the findings. */
+  readonly notReadyReasons: (status: NodeStatus) => string[]
   readonly monitor: Monitor
   readonly shutdown: Shutdown
   readonly clusterStatus: (options: WaitOptions) => Promise<ClusterStatus>
@@ -186,7 +187,7 @@ export class Node extends EventEmitter<NodeEvents> {
   async ready(rawOptions?: WaitOptions): Promise<void> {
     const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(waitShape, rawOptions)
     checkTimeout('timeoutMs', timeoutMs)
-    const { runtime, health } = this.#parts
+    const { runtime, health, notReadyReasons } = this.#parts
     const deadlineMs = runtime.nowMs() + timeoutMs
     for (;;) {
       signal?.throwIfAborted()

@@ -7,11 +7,16 @@
 import type { ExampleException } from './support/released-manual.js'
 
 export const exampleExceptions: readonly ExampleException[] = [
-  'docs/operations/upgrading.md',
-  'docs/troubleshooting.md',
-].map((file) => ({
-  file,
-  replace: 'protocol version 4',
-  with: 'protocol version 5',
-  upgradeStep: 'The protocol version is 5',
-}))
+  ...['docs/operations/upgrading.md', 'docs/troubleshooting.md'].map((file) => ({
+    file,
+    replace: 'protocol version 4',
+    with: 'protocol version 5',
+    upgradeStep: 'The protocol version is 5',
+  })),
+  {
+    file: 'docs/start/tutorial.md',
+    replace: 'QUORATE_RESTORE=./seats.backup',
+    with: 'QUORATE_RESTORE=./seats.backup QUORATE_SEEDS=127.0.0.1:7001',
+    upgradeStep: 'start it without the seeds of other nodes',
+  },
+]

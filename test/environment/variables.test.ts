@@ -87,6 +87,7 @@ describe('a setting', () => {
         const transport = new MemoryNetwork().transport('a')
         await expectRefusal(openNode({ ...options, transport, bootstrap: true }), problem)
       }
+      expect((await inProcess(directory, ['init', path])).error).to.match(problem)
       expect(() => settingsOf({ bootstrap: 'a', data: path }, {}, false)).to.throw(
         new RegExp(`--data .*${problem.source}`),
       )
@@ -95,8 +96,11 @@ describe('a setting', () => {
   })
 
   it('is refused if it is only a reference, which as a secret anybody could guess', async () => {
-    const env = { QUORATE_ROLE: 'client', QUORATE_SECRET: '$(cat /run/secrets/hush-of-the-cluster)' }
-    await expectRefusal(open({ env }), /QUORATE_SECRET has a variable that was not expanded/)
+    const name = 'THE_SECRET_OF_THE_CLUSTER_IN_PRODUCTION'
+    for (const reference of ['$(cat /run/secrets/hush-of-the-cluster)', `$${name}`, `%${name}%`, `{{ ${name} }}`]) {
+      const env = { QUORATE_ROLE: 'client', QUORATE_SECRET: reference }
+      await expectRefusal(open({ env }), /QUORATE_SECRET has a variable that was not expanded/)
+    }
   })
 
   it('may be a path with other uses of those characters, or any secret', async () => {

@@ -2,7 +2,8 @@
 import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { fromFiles, open, toArray } from '../../src/index.js'
+import { fromFiles, type LocalStore, type Node, open, openLocal, toArray } from '../../src/index.js'
+import { MemoryNetwork } from '../../src/transport/memory.js'
 import { expectFailure, scenario } from '../backup/archive/support.js'
 import { shell } from '../command/support.js'
 import { S3Mock } from '../support/s3-mock.js'
@@ -78,6 +79,28 @@ describe('the credentials for S3', () => {
     await store.close()
     await using restored = await openWith('restored', { QUORATE_RESTORE: 's3://shop/archive' })
     expect(await restored.kv.view('', 'text').get('greeting')).to.include({ value: 'hello' })
+    expect(signers(s3)).to.deep.equal(['dummy-option auto'])
+  })
+
+  scenario('come from the option `env` for the call `restore`', async ({ directory }) => {
+    await using s3 = await S3Mock.start()
+    const archive = { to: 's3://shop/archive', s3: s3.options }
+    await using store = await openLocal({ location: join(directory, 'data'), archive })
+    await store.kv.put('greeting', 'hello')
+    await store.close()
+    s3.requests.length = 0
+    const env = { ...s3.environment, AWS_ACCESS_KEY_ID: 'dummy-option', AWS_REGION: 'auto' }
+    const before = process.env
+    process.env = { ...before, ...s3.environment, AWS_EC2_METADATA_DISABLED: 'true' }
+    try {
+      await using local = (await open({ location: join(directory, 'local'), env })) as LocalStore
+      expect(await local.restore(archive.to)).to.include({ entries: 1 })
+      const options = { location: join(directory, 'a'), transport: new MemoryNetwork().transport('a') }
+      await using node = (await open({ ...options, env: { ...env, QUORATE_BOOTSTRAP: 'a=a' } })) as Node
+      expect(await node.cluster.restore({ from: archive.to })).to.include({ entries: 1 })
+    } finally {
+      process.env = before
+    }
     expect(signers(s3)).to.deep.equal(['dummy-option auto'])
   })
 

@@ -51,6 +51,8 @@ describe('a standalone build of Next.js', function () {
           recursive: true,
           verbatimSymlinks: true,
         })
+        // The server sets NODE_ENV=production itself.
+        await run(['node_modules/.bin/quorate', 'init', join(directory, 'data')], project)
         rmSync(project, { recursive: true })
 
         const [http, port] = await freePorts(2)

@@ -187,7 +187,8 @@ describe('the flags of the reference', () => {
     it(`runs quorate serve with all its ${source}`, async () => {
       for (const template of serveLines) {
         const line = expand(template).replaceAll('FREE', (await freeAddresses(1))[0]!)
-        const env = { ...process.env }
+        // With the site's seeds, a sole initial member would join the site's cluster.
+        const { QUORATE_SEEDS: _, ...env } = process.env
         if (line.includes('--transport')) delete env['QUORATE_SECRET']
         for (const [, flag, value = 'true'] of source === 'flags' ? [] : line.matchAll(/(--\S+)(?: (?!--)(\S+))?/g))
           env[sections.get('quorate serve')!.find(({ name }) => name === flag)!.type] = value

@@ -222,3 +222,19 @@ export function checkTimeout(name: string, timeoutMs: number): void {
   if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
     throw new InvalidArgumentError(`Expected \`${name}\` to be a number of at least 0, got ${describe(timeoutMs)}`)
 }
+
+/** A quote within a name, as in `o'brien`, is none of these. A list separates its paths with `,` and `=`. */
+const shellSyntax = [
+  [/(?:^|[/\\,=])\s*["'`‘“]|["'`’”]\s*(?:$|[/\\,])/, 'has quotes: remove them'],
+  [/\$[A-Za-z_{(]|%[A-Za-z_]\w*%|\{\{.*\}\}/, 'has a variable that was not expanded: write its value'],
+  [/(?:^|[,=])\s*~|[/\\]~(?:$|[/\\])/, 'has a "~", which only a shell expands: write the full path'],
+] as const
+
+/**
+ * Throws InvalidArgumentError for a path that was written for a shell or a template, but has not passed through one, and
+ * so names a directory that nobody has mounted. The error has `label` and not the value, which may be a misplaced secret.
+ */
+export function refuseShellSyntax(label: string, text: string): void {
+  const [, problem] = shellSyntax.find(([pattern]) => pattern.test(text)) ?? []
+  if (problem !== undefined) throw new InvalidArgumentError(`${label} ${problem}`)
+}

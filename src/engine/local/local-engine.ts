@@ -21,9 +21,13 @@ import { decodeRecord } from '../machine/records/records.js'
 import type { ReplicaSource } from '../service/served-replica.js'
 import type { DiskReserve } from '../service/space-monitor.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
-import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
+import {
+  checkpointsDirectory,
+  type OwnedDirectory,
+  openDirectory,
+  removeInitFile,
+} from '../storage/directory/directory.js'
 import { identityKey, localVersion } from '../storage/directory/format-version.js'
-import { removeInitFile } from '../storage/directory/init-file.js'
 import { migrateState } from '../storage/directory/migrate-state.js'
 import { directoryKinds } from '../storage/directory/upgrade.js'
 import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'

@@ -95,11 +95,6 @@ pods() { kubectl get pods --output "jsonpath={.items[*].$1}"; }
 volume() { kubectl get pvc data-visits-1 --output 'jsonpath={.spec.volumeName}'; }
 cluster_status() { kubectl exec visits-0 -- npx quorate status --seeds visits-0.nodes:7000; }
 
-has_observed_change() {
-  local generations=($(kubectl get statefulset/visits --output 'jsonpath={.metadata.generation} {.status.observedGeneration}'))
-  [ "${generations[0]}" = "${generations[1]}" ]
-}
-
 # Waits until this many pods are ready, and their cluster has no problems.
 wait_for_pods() {
   wait_until prints "^(true ?){$1}$" pods 'status.containerStatuses[0].ready'
@@ -111,15 +106,24 @@ scale_to() {
   wait_for_pods "$1"
 }
 
+# Deploys while visits-1 cannot start. The controller's rolling update would stop visits-2, and a plain loop visits-0.
+expect_no_second_stop() {
+  others() { kubectl get pods visits-{0,2} --output 'jsonpath={.items[*].metadata.uid}{.items[*].metadata.deletionTimestamp}'; }
+  local before=$(others) code=0
+  kubectl cordon machine
+  kubectl delete pod visits-1
+  timeout 20 bash "$1" || code=$?
+  expect_equal "$code $(others)" "124 $before"
+  kubectl uncordon machine
+  wait_for_pods 3
+}
+
 run_block() {
   local before
   case $(cat "$1") in
     *'set image'*)
       before=$(pods metadata.uid)
-      # A new image alone must stop no pod. The block's own first line then changes nothing.
-      eval "$(head -n 1 "$1")"
-      wait_until has_observed_change
-      expect_equal "$(pods metadata.uid) $(pods metadata.deletionTimestamp)" "$before "
+      expect_no_second_stop "$1"
       source "$1"
       wait_for_pods 3
       expect_equal "$(pods 'spec.containers[0].image')" 'visits:2 visits:2 visits:2'

@@ -10,6 +10,8 @@ import_base_image() {
   ln -s usr/bin $image/bin
   cp $programs $image/usr/bin
   cp --parents $(ldd $programs | grep -oP '/\S+(?= \(0x)' | sort -u) $image
+  # The loader needs its cache for libraries outside the default directories, such as those of a newer GCC.
+  cp /etc/ld.so.cache $image/etc
   cp -r "$(dirname "$(realpath "$(type -P npm)")")/.." $image/usr/npm
   for name in npm npx; do ln -s ../npm/bin/$name-cli.js $image/usr/bin/$name; done
   cp -r /opt/npm-cache $image/root/.npm

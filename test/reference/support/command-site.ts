@@ -74,13 +74,20 @@ export async function openSite() {
     const text = { out: '', error: '' }
     const isWatch = line.startsWith('watch ')
     let hasEnded = false
+    const { env } = process
+    // The module has its own secret, and the variable is refused beside it.
+    const { QUORATE_SECRET: _, ...withoutSecret } = env
+    if (line.includes('--transport')) process.env = withoutSecret
     const ended = runCommand(commands, line.split(' '), {
       out(printed) {
         text.out += `${printed}\n`
         if (isWatch) throw new Error('The reader has gone')
       },
       error: (printed) => (text.error += printed),
-    }).finally(() => (hasEnded = true))
+    }).finally(() => {
+      process.env = env
+      hasEnded = true
+    })
     if (isWatch) await until(() => node.kv.put('shop/b', 'tea').then(() => hasEnded))
     const code = await ended
     return text.error.endsWith('The reader has gone') ? { ...text, code: 0, error: '' } : { ...text, code }

@@ -330,7 +330,7 @@ export const nodeTrials: Trials = {
   statusHandler: {
     samples: () => ({ path: ['/quorate'], authorize: [() => true] }),
     async run(options, f) {
-      await using server = createServer(statusHandler(f.node, options)).listen(0, '127.0.0.1')
+      await using server = createServer(statusHandler(f.node, { path: '/quorate', ...options })).listen(0, '127.0.0.1')
       await once(server, 'listening')
       const { port } = server.address() as AddressInfo
       expect((await fetch(`http://127.0.0.1:${port}/quorate/live`)).status).to.equal(200)

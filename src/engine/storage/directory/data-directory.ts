@@ -29,7 +29,7 @@ import {
   readBootstrapRecord,
 } from './bootstrap-records.js'
 import { type CloneMark, putCloneMark, readCloneMark } from './clone-mark.js'
-import { checkpointsDirectory, type OwnedDirectory, openDirectory, toOpenError } from './directory.js'
+import { checkpointsDirectory, type OwnedDirectory, openDirectory, removeInitFile, toOpenError } from './directory.js'
 import { currentIdentity, identityKey } from './format-version.js'
 import {
   checkIdentity,
@@ -49,7 +49,6 @@ import {
   readPendingAdmission,
   readReplicas,
 } from './identity.js'
-import { hasInitFile, removeInitFile } from './init-file.js'
 import { type LoneStart, putLoneStart, readLoneStart } from './lone-start.js'
 import { migrateState, migrationWriteBufferBytes } from './migrate-state.js'
 import { openRaftLog } from './raft-log.js'
@@ -288,7 +287,11 @@ export class DataDirectory {
     const stateBatch = this.#batch(this.state)
     putIdentity(stateBatch, identity)
     await this.#write(stateBatch)
-    if (admission?.kind !== 'founding' && hasInitFile(this.location)) await removeInitFile(this.location)
+    if (admission?.kind !== 'founding') await this.removeInitFile()
+  }
+
+  removeInitFile(): Promise<void> {
+    return removeInitFile(this.location)
   }
 
   /** Returns what the node is still waiting for, or undefined if it has been admitted. */

@@ -5,7 +5,7 @@
  * out 0.1.0-preview, which does not know the `owner` file.
  *
  * Invariants:
- * 1. No other file in the directory is changed without holding the lock.
+ * 1. No other file in the directory is changed without holding the lock, except that `quorate init` creates its own.
  * 2. The `owner` file is never deleted or replaced. Otherwise one process could lock the old file and another the new
  *    one, and both would own the directory.
  * 3. The location is resolved to a real, absolute path once, on opening. Later changes to the working directory or to
@@ -27,6 +27,7 @@ import {
 import { rm, stat, writeFile } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { syncPath } from '../../../base/files.js'
 import {
   isLeftAlone,
   orUndefined,
@@ -40,11 +41,12 @@ import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
 import { verifyFiles } from '../leveldb/corruption/verify-files.js'
 import type { OpenDatabase } from '../leveldb/database.js'
-import { createPrivateDirectory } from '../leveldb/directories.js'
+import { createPrivateDirectory, syncWithAncestors } from '../leveldb/directories.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { withReclaim } from '../leveldb/reclaim/reclaimer.js'
 import { type LockFile, lockFile } from './file-lock.js'
 import { fitDatabase, fitOptions } from './fitted-database.js'
+import { hasInitFile, initFileIn } from './init-file.js'
 import { finishSettingAside } from './set-aside.js'
 import { SpaceKeeper } from './space-keeper.js'
 import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
@@ -222,6 +224,28 @@ function ownedDirectory(location: string, descriptor: number, unlock: () => void
 export function toOpenError(location: string, cause: unknown): QuorateError {
   if (cause instanceof QuorateError) return cause
   return new QuorateError('OPEN_FAILED', `${location} cannot be opened: ${messageOf(cause)}`, false, { cause })
+}
+
+/** Creates the directory too. It takes no lock, because an initial member may be waiting for the file. */
+export async function createInitFile(location: string): Promise<void> {
+  refuseReservedPath(location)
+  try {
+    createPrivateDirectory(location)
+    await writeFile(initFileIn(location), '', { flag: 'a' })
+    await syncWithAncestors(location)
+  } catch (error) {
+    throw toOpenError(location, error)
+  }
+}
+
+export async function removeInitFile(location: string): Promise<void> {
+  if (!hasInitFile(location)) return
+  try {
+    await rm(initFileIn(location), { force: true })
+    await syncPath(location)
+  } catch (error) {
+    throw toOpenError(location, error)
+  }
 }
 
 /**

@@ -1,45 +1,19 @@
 /**
  * The file with which an operator says that an empty data directory is meant to become a new cluster or store
- * (`quorate init`). A setting cannot say that, because it would still be set when the volume is lost.
+ * (`quorate init`). A setting cannot say that, because it would still be set when the volume is lost. The
+ * application's thread loads this file, so the code that writes is in directory.ts.
  *
  * Invariants:
  * 1. The file is deleted only once the directory's identity is durable, so an interrupted first start can be repeated.
  * 2. It is deleted before the store serves anything, so it permits one store.
  */
 import { existsSync } from 'node:fs'
-import { rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { RefusedError } from '../../../base/errors.js'
-import { syncPath } from '../../../base/files.js'
-import { refuseReservedPath } from '../../../base/owned-paths.js'
-import { createPrivateDirectory, syncWithAncestors } from '../leveldb/directories.js'
-import { toOpenError } from './directory.js'
 
-const initFileIn = (location: string) => join(location, 'quorate-init')
+export const initFileIn = (location: string): string => join(location, 'quorate-init')
 
 export const hasInitFile = (location: string): boolean => existsSync(initFileIn(location))
-
-/** Creates the directory too. It takes no lock, because an initial member may be waiting for the file. */
-export async function createInitFile(location: string): Promise<void> {
-  refuseReservedPath(location)
-  try {
-    createPrivateDirectory(location)
-    await writeFile(initFileIn(location), '', { flag: 'a' })
-    await syncWithAncestors(location)
-  } catch (error) {
-    throw toOpenError(location, error)
-  }
-}
-
-export async function removeInitFile(location: string): Promise<void> {
-  if (!hasInitFile(location)) return
-  try {
-    await rm(initFileIn(location), { force: true })
-    await syncPath(location)
-  } catch (error) {
-    throw toOpenError(location, error)
-  }
-}
 
 /** Ends an error message. The file is named too, because an image may have no way to run the command. */
 export const initAdvice = (location: string): string =>
