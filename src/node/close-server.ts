@@ -20,7 +20,10 @@ const shortTickMs = 0.1
 const idleMs = 250
 /** The same for a connection without a request so far, whose client may be in the middle of a handshake. */
 const unusedMs = 1000
-/** How long after losing its client a handler is awaited. Many never end such a response, so this must be finite. */
+/**
+ * How long a handler is awaited after losing its client, and a client of HTTP/2 after its last response. This must be
+ * finite, because many handlers never end such a response, and a client may have vanished.
+ */
 const abandonedMs = 10_000
 
 export class ServerDrain {
@@ -28,7 +31,7 @@ export class ServerDrain {
   readonly #traffic: readonly ServerTraffic[]
   /** The connections that have had a request since the drain began, with the response that will close them, if any. */
   readonly #lastResponses = new WeakMap<Connection, ServerResponse | null>()
-  /** The responses that are queued behind one that closes their connection. */
+  /** The responses behind one that closes their connection, and the sessions whose client may lack a response. */
   readonly #lost: object[] = []
 
   constructor(server: Server, runtime: Runtime) {
@@ -57,16 +60,18 @@ export class ServerDrain {
 
   /**
    * Stops listening, and waits until the requests have finished or the signal has aborted. Resolves to the number of
-   * requests that lost their connection before that, and were not seen to finish.
+   * requests whose handler or client was not seen to finish.
    */
   async close(signal: AbortSignal): Promise<number> {
     const cancelKeepAlive = keepProcessAlive()
+    const recentMs = this.#runtime.nowMs() - abandonedMs
     try {
       for (const traffic of this.#traffic) {
         await this.#stopListening(traffic, signal)
         // Any earlier, this would make clients reconnect just when the server stops listening.
         this.endKeepAlive()
         await this.#awaitRequests(traffic, signal)
+        this.#lost.push(...traffic.deliveringSince(recentMs))
         closeConnections(traffic)
       }
       const abandoned = this.#traffic.flatMap((each) => each.abandoned()).map(({ response }) => response)
@@ -128,7 +133,8 @@ export class ServerDrain {
       await yieldTick(runtime)
       // GOAWAY lets the open streams finish. A new session is left for its first request.
       for (const [session, { hasRequested }] of traffic.sessions) if (hasRequested) session.close()
-      const isBusy = (await countConnections()) > traffic.knownConnections || this.#isBusy(traffic)
+      const hasUnknown = (await countConnections()) > traffic.knownConnections
+      const isBusy = hasUnknown || this.#isBusy(traffic) || traffic.deliveringSince(nowMs - abandonedMs).length > 0
       if (!isBusy && traffic.knownConnections === 0) return
       if (isBusy || traffic.responded !== responded) [responded, quietSinceMs] = [traffic.responded, runtime.nowMs()]
       if (nowMs - quietSinceMs >= unusedMs) return

@@ -27,6 +27,9 @@ export interface Connection {
 interface Session {
   readonly streams: Set<ServerHttp2Stream>
   hasRequested: boolean
+  /** Whether it has carried a tunnel, such as a WebSocket, which may keep it open for ever. */
+  hasTunnel: boolean
+  respondedAtMs: number
 }
 
 /** A list that does not keep its items alive. */
@@ -91,6 +94,15 @@ export class ServerTraffic {
       .map((response) => ({ response, atMs: this.#abandonedAtMs.get(response)! }))
   }
 
+  /**
+   * Returns the open sessions of HTTP/2 that have ended a response since `sinceMs`. Its last part may still be in the
+   * operating system, which discards it if the process has ended when the client sends its next frame.
+   */
+  deliveringSince(sinceMs: number): ServerHttp2Session[] {
+    const open = [...this.sessions].filter(([, { hasTunnel, respondedAtMs }]) => !hasTunnel && respondedAtMs > sinceMs)
+    return open.map(([session]) => session)
+  }
+
   addRequest(socket: Socket, response: ServerResponse): void {
     const connection = this.connections.get(socket) ?? this.#addConnection(socket)
     connection.isPipelining ||= connection.responses.size > 0
@@ -123,16 +135,20 @@ export class ServerTraffic {
 
   #addSession(session: ServerHttp2Session): void {
     const streams = new Set<ServerHttp2Stream>()
-    const state = { streams, hasRequested: false }
+    const state = { streams, hasRequested: false, hasTunnel: false, respondedAtMs: -Infinity }
     this.sessions.set(session, state)
     session.once('close', () => this.sessions.delete(session))
     session.prependListener('stream', (stream, headers) => {
-      // A tunnel, such as a WebSocket, is no request, as in HTTP/1.
-      if (headers[':method'] === 'CONNECT') return
+      // A tunnel is no request, as in HTTP/1.
+      if (headers[':method'] === 'CONNECT') {
+        state.hasTunnel = true
+        return
+      }
       streams.add(stream)
       state.hasRequested = true
       stream.once('close', () => {
         streams.delete(stream)
+        state.respondedAtMs = systemRuntime.nowMs()
         this.responded++
         if (stream.aborted || !stream.headersSent) this.#abandon(stream)
       })

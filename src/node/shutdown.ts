@@ -11,6 +11,7 @@
 import type { Server } from 'node:http'
 import type { Http2SecureServer, Http2Server } from 'node:http2'
 import type { ArchiveStatus } from '../base/archive-types.js'
+import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
 import { type Runtime, runtimeOf, systemRuntime } from '../base/runtime.js'
@@ -42,8 +43,8 @@ export interface ShutdownResult {
   /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time, and the archive has their writes. */
   readonly finished: boolean
   /**
-   * Present if requests of `server` lost their connection, and were not seen to finish: how many. Their handlers may
-   * still have been running, so `finished` is false.
+   * The number of requests of `server` that were not seen to finish, if there are any. `finished` is then false. Either
+   * the client left while the handler ran, or a client of HTTP/2 may not have received its last response.
    */
   readonly unconfirmedRequests?: number
   /** Present if the store has an archive, and could not store a last restore point: why not. */
@@ -146,9 +147,8 @@ const shuttingDown = () => new ClosedError('The store is shutting down')
 function trackRunningWork({ functions, workers }: StoreWork): () => boolean {
   const started = [...functions]
   let haveJobsEnded = false
-  void Promise.all([...workers].map((worker) => worker.runningJobs())).then(() => {
-    haveJobsEnded = true
-  })
+  const jobs = Promise.all([...workers].map((worker) => worker.runningJobs()))
+  inBackground(jobs.finally(() => (haveJobsEnded = true)))
   return () => haveJobsEnded && !started.some(({ isRunning }) => isRunning)
 }
 

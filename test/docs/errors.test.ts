@@ -14,7 +14,7 @@ const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
  * variables, HTTP methods, signals, and the error codes of LevelDB, Node.js and the operating system.
  */
 const others =
-  /^(?:CURRENT|LOCK|MANIFEST|QRTP|(?:QUORATE|AWS)_[A-Z_]+|HEAD|POST|DELETE|WHEN_REQUIRED|LEVEL_LOCKED|MODULE_NOT_FOUND|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
+  /^(?:CURRENT|LOCK|MANIFEST|QRTP|(?:QUORATE|AWS)_[A-Z_]+|HEAD|POST|DELETE|CONNECT|WHEN_REQUIRED|LEVEL_LOCKED|MODULE_NOT_FOUND|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
 
 /** Returns the string literals in a source text that look like error codes. */
 function codesIn(text: string): string[] {

@@ -268,6 +268,28 @@ describe('a shutdown with a server', () => {
     )
   })
 
+  for (const resumes of [true, false])
+    it(`${resumes ? 'awaits' : 'reports'} a client of HTTP/2 whose response is still in the operating system`, async () => {
+      const server = http2.createServer()
+      const socket = connect(await listen(server), host)
+      const proxy = createTcpServer()
+      const client = http2.connect(`http://${host}:${await listen(proxy)}`)
+      const [received] = (await once(proxy, 'connection')) as [Socket]
+      proxy.close()
+      // The client's last frames may follow the server's end.
+      received.pipe(socket).on('error', () => {})
+      const body = text(client.request())
+      const [stream] = await once(server, 'stream')
+      stream.respond()
+      await once(stream.end('receipt').resume(), 'close')
+      const stopping = store.shutdown({ server, timeoutMs: resumes ? 20_000 : 300 })
+      const early = await Promise.race([stopping, sleep(slowMs, 'waiting')])
+      socket.pipe(received)
+      expect(await body).to.equal('receipt')
+      expect(early).to.deep.equal(resumes ? 'waiting' : { finished: false, unconfirmedRequests: 1 })
+      expect((await stopping).finished).to.equal(resumes)
+    })
+
   it('cuts a stream of HTTP/2 at the deadline', async () => {
     const server = http2.createServer(() => {})
     const client = http2.connect(`http://${host}:${await listen(server)}`)
