@@ -62,11 +62,12 @@ export class LockElection implements Election {
 publicMethods(LockElection.prototype)
 
 async function* leadersOf(states: AsyncIterable<LockInspection>): AsyncGenerator<Leader | null, void, void> {
-  let last: bigint | null | undefined
+  let last: string | null | undefined
   for await (const { holder } of states) {
-    const token = holder?.token ?? null
-    if (token === last) continue
-    last = token
+    // A store that is reverted to an older copy can give the same token to another holder.
+    const identity = holder && `${holder.token} ${holder.id}`
+    if (identity === last) continue
+    last = identity
     yield holder && { leader: holder.label, token: holder.token }
   }
 }

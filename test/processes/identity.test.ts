@@ -102,7 +102,7 @@ describe("a member's identity", function () {
       await site.expectFailure(get, /but QUORATE_CLUSTER_ID is/, { QUORATE_CLUSTER_ID: '0123456789abcdef' })
     }))
 
-  it("keeps a sole voter unready while its address leads elsewhere, unless all peers are down", () =>
+  it('keeps a sole voter unready while its address leads elsewhere, unless all peers are down', () =>
     Site.run(async (site, a, b, elsewhere) => {
       const first = await site.open('a', a, { bootstrap: true })
       const peer = await site.open('b', b, { seeds: [a] })

@@ -110,10 +110,11 @@ describe('a cluster', () => {
 
   // A sole member reaches the same term again.
   for (const size of [1, 3])
-    it(`of ${size} that is reverted makes a running mirror reload, and its watch and cursor fail`, async () => {
+    it(`of ${size} that is reverted makes a running mirror and follower reload, and its watch and cursor fail`, async () => {
       const network = new MemoryNetwork()
       cluster = await TestCluster.open(size, { network, node })
-      const flags = flagsOf(await cluster.openClient())
+      await using client = await cluster.openClient()
+      const flags = flagsOf(client)
       await flags.put('checkout', 'old')
       const mirror = await flags.mirror({ maxStaleMs: Number.POSITIVE_INFINITY })
       await restart((directory) => replaceDirectory(directory, `${directory}.copy`))
@@ -124,6 +125,8 @@ describe('a cluster', () => {
       await mirror.sync()
       const cursor = await cursorNow(flags)
       const watching = take(watch, 3)
+      const follower = flags.follow()[Symbol.asyncIterator]()
+      while ((await follower.next()).value!.type !== 'loaded');
       const changed: string[] = []
       mirror.onChange((keys) => changed.push(...keys))
 
@@ -141,13 +144,32 @@ describe('a cluster', () => {
       await mirror.sync()
       expect(new Map(mirror)).to.deep.equal(written)
       expect(changed).to.have.members([...written.keys(), 'search'])
+      expect((await follower.next()).value).to.deep.equal({ type: 'reset' })
       expectReplaced(await watching)
       expectReplaced(await take(flags.watch({ cursor }), 1))
     })
 
+  it("that is reverted shows an election's observer the new holder of a token that it has issued before", async () => {
+    const network = new MemoryNetwork()
+    cluster = await TestCluster.open(1, { network, node })
+    await using client = await cluster.openClient()
+    const campaign = (label: string) => cluster.nodes.get('n1')!.locks.election('chief').campaign({ label })
+    const leaders = client.locks.election('chief').observe()[Symbol.asyncIterator]()
+    expect((await leaders.next()).value).to.equal(null)
+    await restart((directory) => replaceDirectory(directory, `${directory}.copy`))
+    const { token } = await campaign('lost')
+    expect((await leaders.next()).value).to.deep.equal({ leader: 'lost', token })
+
+    network.isolate('client-1')
+    await restart((directory) => replaceDirectory(`${directory}.copy`, directory))
+    await campaign('new')
+    network.heal()
+    expect((await leaders.next()).value).to.deep.equal({ leader: 'new', token })
+  })
+
   it('keeps watches and cursors valid across restarts, elections and moves', async () => {
     cluster = await TestCluster.open(3, { network: new MemoryNetwork(), node })
-    const client = await cluster.openClient()
+    await using client = await cluster.openClient()
     const flags = flagsOf(client)
     const shard = shardOf(Buffer.from('{flags}/'), 64)
     const move = (group: number) => client.cluster.moveShard(shard, group)

@@ -19,7 +19,7 @@ import { downtimeFor, incrementRevision, type ShardState, type ShardStates } fro
 import type { RecentWrites } from './transactions/recent-writes.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
-import type { Runs } from './watch/runs.js'
+import type { ShardRuns } from './watch/runs.js'
 
 export class KeyWriter {
   readonly #store: StateStore
@@ -27,7 +27,7 @@ export class KeyWriter {
   readonly #values: Values
   readonly #expiries: ExpiryIndex
   readonly #history: WatchHistory
-  readonly #runs: Runs
+  readonly #runs: ShardRuns
   readonly #recentWrites: RecentWrites
 
   constructor(
@@ -36,7 +36,7 @@ export class KeyWriter {
     values: Values,
     expiries: ExpiryIndex,
     history: WatchHistory,
-    runs: Runs,
+    runs: ShardRuns,
     recentWrites: RecentWrites,
   ) {
     this.#store = store

@@ -48,7 +48,7 @@ import { RecentWrites } from './transactions/recent-writes.js'
 import { Transactions } from './transactions/transactions.js'
 import { Values } from './values.js'
 import { WatchHistory } from './watch/history.js'
-import { Runs } from './watch/runs.js'
+import { ShardRuns } from './watch/runs.js'
 import { WatchPolls } from './watch/watch-polls.js'
 
 /** The default size of the watch history that a group retains for all its shards. */
@@ -81,7 +81,7 @@ export class KvMachine {
   /** The recent writes, in order. */
   readonly history: WatchHistory
   /** Tells this history from that of another copy of the store. */
-  readonly runs: Runs
+  readonly runs: ShardRuns
   /** Reads the history and the keys for an archive. */
   readonly archive: ArchiveReader
   /** The deadlines of expiring keys and leases. */
@@ -126,7 +126,7 @@ export class KvMachine {
   ) {
     this.#store = store
     this.#shards = new ShardStates(store)
-    const runs = new Runs(store, this.#shards, run)
+    const runs = new ShardRuns(store, this.#shards, run)
     this.runs = runs
     this.pins = new Pins({
       runOf: (shard) => runs.latest(shard),

@@ -32,7 +32,7 @@ import {
   type WatchPage,
 } from '../../kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
-import { claimsOf, isDisowned, type Position, type Positions } from './watch-positions.js'
+import { claimsOf, isDisowned, isSame, type Position, type Positions } from './watch-positions.js'
 import { WatchSyncs } from './watch-syncs.js'
 import { PollTurns } from './watch-turns.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
@@ -371,7 +371,7 @@ export class WatchGroup {
       if (previous === undefined) continue
       const start = starts.get(shard)!
       const advance = (own: Position): Position =>
-        own.revision < start ? own : { revision: Math.max(own.revision, position), run }
+        own.revision < start ? own : { revision: Math.max(own.revision, position), run, seen: own.seen }
       for (const event of events) this.#deliver(shard, start, event, touched)
       for (const positions of newcomers) if (positions.has(shard)) positions.set(shard, advance(positions.get(shard)!))
       // Move the shard to the end of the order, so that a busy shard cannot starve the others.
@@ -447,8 +447,6 @@ export class WatchGroup {
     this.#syncs.cancel(watch)
   }
 }
-
-const isSame = (one: Position, other: Position): boolean => one.revision === other.revision && one.run === other.run
 
 const isMissing = (position: Position, oldest: OldestPosition): boolean =>
   position.revision < oldest.after || isDisowned(position, oldest)

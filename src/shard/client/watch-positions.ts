@@ -40,4 +40,8 @@ export function isDisowned(position: Position, { limits = [] }: OldestPosition):
   return limits.some(({ run, lastRevision }) => run === position.run && reachOf(position) > (lastRevision ?? -1))
 }
 
+export function isSame(one: Position, other: Position): boolean {
+  return one.revision === other.revision && one.run === other.run && reachOf(one) === reachOf(other)
+}
+
 const reachOf = ({ revision, seen = 0 }: Position): number => Math.max(revision, seen)

@@ -401,13 +401,13 @@ describe('WatchStream', () => {
 })
 
 describe('a watch with runs', () => {
-  const key = 'k'
-  const shard = shardOf(Buffer.from(key), shards)
+  const prefix = '{k}'
+  const shard = shardOf(Buffer.from(prefix), shards)
   const group = new Groups().owners[shard]!
   const resume = (groups: Groups, revision: number, run: number, skipped: [number, number][] = []) => {
     const [positions, runs] = [new Map([[shard, revision]]), new Map([[shard, run]])]
     const cursor = encodeCursor({ clusterId, shards, range: { gte: '', lt: null }, positions, runs, skipped })
-    return groups.watch({ key, cursor })
+    return groups.watch({ prefix, cursor })
   }
   const refusal = (run: number, lastRevision: number) =>
     new HistoryMissingError([{ shard, after: 0, latest: 20, run: 9, limits: [{ run, lastRevision }] }])
@@ -434,9 +434,12 @@ describe('a watch with runs', () => {
     const groups = new Groups()
     const watch = resume(groups, 5, 1, [[shard, 7]])
     await groups.begin(group, 20)
-    const poll = await groups.next(group)
-    expect(poll.request.claims).to.deep.equal([{ shard, run: 1, revision: 7 }])
-    poll.fail(refusal(1, 6))
+    const first = await groups.next(group)
+    expect(first.request.claims).to.deep.equal([{ shard, run: 1, revision: 7 }])
+    first.answer([{ shard, position: 6, run: 2, events: [] }])
+    const second = await groups.next(group)
+    expect(second.request.claims).to.deep.equal([{ shard, run: 2, revision: 7 }])
+    second.fail(refusal(2, 6))
     const { oldest } = await take(watch, 1).catch((error) => error)
     expect(decodeCursor(oldest)).to.deep.include({ skipped: [], runs: new Map([[shard, 9]]) })
   })

@@ -1,7 +1,7 @@
 /**
- * Runs tells whether a watch's position belongs to a shard's history. A store that is reverted to an older copy issues
- * the same revisions and terms again, so each *run*, which is one term of a leader or one opening of a local store, has
- * a random id (docs/internals/watches.md).
+ * ShardRuns tells whether a watch's position belongs to a shard's history. A store that is reverted to an older copy
+ * issues the same revisions and terms again, so each *run*, which is one term of a leader or one opening of a local
+ * store, has a random id (docs/internals/watches.md).
  *
  * Invariants:
  * 1. While a shard retains its history, its record lists the runs that have written it, and where each has ended. Two
@@ -18,22 +18,23 @@ import type { ShardState, ShardStates } from '../shard-states.js'
 /** A shard forgets the runs before these. Changing the number needs a new protocol version. */
 export const maxEndedRuns = 4096
 
-export class Runs {
+export class ShardRuns {
   readonly #store: StateStore
   readonly #shards: ShardStates
+  readonly #localRun: number | undefined
   /** Undefined until it has been read from the store. */
   #current: number | undefined
 
   /** A store without a log passes its run, which need not be stored before it writes a watched shard. */
-  constructor(store: StateStore, shards: ShardStates, current: number | undefined) {
+  constructor(store: StateStore, shards: ShardStates, localRun: number | undefined) {
     this.#store = store
     this.#shards = shards
-    this.#current = current
+    this.#localRun = localRun
   }
 
   /** The run to which the next write belongs. */
   get current(): number {
-    this.#current ??= (this.#store.get(runKey) as RunsRecord | undefined)?.latest ?? noRun
+    this.#current ??= this.#localRun ?? (this.#store.get(runKey) as RunsRecord | undefined)?.latest ?? noRun
     return this.#current
   }
 
@@ -76,7 +77,7 @@ export class Runs {
     if (state.historyUntilMs === 0 || this.#latestOf(state) === noRun) this.#save(state, new RunsRecord(this.current))
   }
 
-  /** Drops the cached run after a Raft snapshot has replaced the state. */
+  /** Drops the cached run after the state has been replaced, or its last entries undone. */
   invalidate(): void {
     this.#current = undefined
   }

@@ -27,7 +27,7 @@ import {
   type WatchSection,
 } from '../../../kv/codec/watch-protocol.js'
 import type { WatchHistory } from './history.js'
-import type { Runs } from './runs.js'
+import type { ShardRuns } from './runs.js'
 import type { WatchList } from './watch-lists.js'
 
 /** The maximum bytes of keys and values that are scanned for one page. */
@@ -59,7 +59,7 @@ interface WatchedShard {
 
 export interface WatchPollsOptions {
   readonly history: WatchHistory
-  readonly runs: Pick<Runs, 'latest' | 'lastRevision'>
+  readonly runs: Pick<ShardRuns, 'latest' | 'lastRevision'>
   readonly revisionOf: (shard: number) => number
 }
 

@@ -14,6 +14,9 @@ import type { ViewFormat } from '../format.js'
 import type { UnreadableOptions } from '../types.js'
 
 const entryOverheadBytes = 100
+
+/** V8 stores a signed 32-bit integer in the entry itself, and a larger one in an object of its own. */
+const checksumOf = ({ value }: KeyValue): number => crc32(value) | 0
 /** A codec may return a value with a cycle. */
 const maxDepth = 100
 /** Begins the name of a key that is not text, whose decoded form other keys may share. No decoded text begins with it. */
@@ -73,7 +76,7 @@ export class MirrorEntries<Value, Key> {
   /** Like `decode`, but returns the present entry if it is of the same write. */
   reuseOrDecode(name: string, stored: KeyValue): MirrorEntry<Value> | undefined {
     const known = this.byName.get(name)
-    return known?.revision === stored.revision && known.checksum === crc32(stored.value) ? known : this.decode(stored)
+    return known?.revision === stored.revision && known.checksum === checksumOf(stored) ? known : this.decode(stored)
   }
 
   /** Returns undefined for an entry that the application wants to skip. */
@@ -81,7 +84,7 @@ export class MirrorEntries<Value, Key> {
     const { format, onUnreadable } = this.#options
     const { key, revision } = stored
     const bytes = key.length + stored.value.length + entryOverheadBytes
-    const checksum = crc32(stored.value)
+    const checksum = checksumOf(stored)
     try {
       const decoded = format.decode(stored).value
       // Each read of an asynchronous codec gets a promise of its own, so nothing awaits this one.

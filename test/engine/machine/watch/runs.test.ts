@@ -66,6 +66,15 @@ describe('the runs of a shard', () => {
       expect([stale.runs.current, stale.runs.latest(shard)]).to.deep.equal([7, 7])
     }))
 
+  it('include that of a local store after a full disk has made it undo a round', () =>
+    withHistory(
+      (fixture) => {
+        fixture.machine.revert()
+        expect(fixture.machine.runs.current).to.equal(7)
+      },
+      { run: 7 },
+    ))
+
   it('have no record before the first run entry, and begin with the next retention entry', () =>
     withHistory((fixture) => {
       const { runs } = fixture.machine
