@@ -39,7 +39,7 @@ jobs:
       - name: Install the programs that the tests need
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends chromium default-jdk-headless iproute2 maven nftables prometheus wine wine64
+          apt-get install -y -qq --no-install-recommends btrfs-progs chromium default-jdk-headless iproute2 maven nftables prometheus wine wine64
           micromamba create -q -y -p /opt/spark -c conda-forge --no-deps pyspark=4.1
           micromamba create -q -y -p /opt/seaweedfs -c conda-forge seaweedfs=4.18
           ln -s /opt/seaweedfs/bin/weed /usr/local/bin/

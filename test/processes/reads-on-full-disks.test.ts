@@ -159,21 +159,34 @@ describe('a disk without space', function () {
 
   it('gets the space of the ballast at once on btrfs', async function () {
     const disk = await btrfs(this, 300 * mebibyte)
-    const { kv } = await local(disk.location)
+    const store = await local(disk.location)
+    const { kv } = store
     await kv.put('order', 'paid')
     await untilBallast(ballastOf(disk.location, 'local'))
+    // btrfs can fail a write for good before the store has measured it, so less is left than the store keeps back.
+    appendFileSync(join(disk.location, 'spare'), randomBytes(192 * 1024))
+    // This blocks the store, whose background writes would otherwise release the ballast to the filler.
     for (let round = 0; round < 3; round++) {
       fill(disk.location)
-      await disk.commit()
+      disk.commitSync()
     }
-    await until(() => failureOf(kv.put('other', '', soon)).then(Boolean, () => false), 'the store refuses puts')
+    rmSync(join(disk.location, 'spare'))
+    disk.commitSync()
+    await until(() => store.diskSpace?.state === 'full')
     await kv.delete('order', soon)
+    expect(await kv.get('order', soon)).to.equal(undefined)
   })
 
-  for (const kind of ['local store', 'member'])
-    it(`is what a ${kind} sees in an exceeded quota`, async function () {
+  // The size decides whether the ballast or a frame of the log is the first to be refused.
+  for (const [kind, quotaMebibytes] of [
+    ['local store', 24],
+    ['member', 16],
+    ['member', 24],
+    ['member', 26],
+  ] as const)
+    it(`is what a ${kind} sees in an exceeded quota of ${quotaMebibytes} MiB`, async function () {
       const disk = await btrfs(this, 2048 * mebibyte)
-      await disk.setQuota(24 * mebibyte)
+      await disk.setQuota(quotaMebibytes * mebibyte)
       const store = kind === 'member' ? (await cluster([disk.location]))[0]! : await local(disk.location)
       const failures: unknown[] = []
       ;(store as Node).on('failure', (error) => failures.push(error))

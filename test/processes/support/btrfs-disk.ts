@@ -1,5 +1,5 @@
 /** Mounts a btrfs, which shows freed space late and has quotas. It needs btrfs-progs, and permission to mount. */
-import { execFile } from 'node:child_process'
+import { execFile, execFileSync } from 'node:child_process'
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
@@ -9,7 +9,7 @@ const run = promisify(execFile)
 
 export interface BtrfsDisk {
   readonly location: string
-  commit(): Promise<unknown>
+  commitSync(): void
   /** Limits the bytes of all files, or with `none` lifts the limit. */
   setQuota(bytes: number | 'none'): Promise<void>
 }
@@ -29,7 +29,7 @@ export async function mountBtrfs(directory: string, bytes: number, reaper: Reape
   }
   return {
     location,
-    commit: () => run('sync', ['--file-system', location]),
+    commitSync: () => void execFileSync('sync', ['--file-system', location]),
     setQuota: async (limit) => {
       await run('btrfs', ['quota', 'enable', location])
       await run('btrfs', ['quota', 'rescan', '-W', location])

@@ -8,7 +8,6 @@
  * 3. It never takes the volume near its reserve, nor more than a quarter of the free space.
  * 4. A quota counts as used up for as long as it keeps the file from growing.
  */
-
 import { randomFill } from 'node:crypto'
 import { appendFile, readdir, rm, stat, truncate } from 'node:fs/promises'
 import { join } from 'node:path'

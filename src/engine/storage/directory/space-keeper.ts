@@ -7,7 +7,6 @@
  * 2. A write is repeated only if its failure proves that it had no effect.
  * 3. Writes wait only while the store runs. During opening and closing they are rejected, so that neither hangs.
  */
-
 import { warnOfFailure } from '../../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../../base/errors.js'
 import { isDiskFull, isOverQuota } from '../../../base/file-system-space.js'

@@ -17,7 +17,6 @@
  * 3. Each step is idempotent, and is durable before the next one starts.
  * 4. The log is upgraded first, because an upgraded log alone makes 0.1.0-preview refuse the directory.
  */
-
 import { existsSync, statSync } from 'node:fs'
 import { copyFile, readdir, readFile, rename, rm, stat, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'

@@ -2,7 +2,6 @@
  * Opens a real LevelDB as a `Database`, behind the read-write lock. It also converts LevelDB's errors
  * to QuorateErrors that name the directory.
  */
-
 import { readdir } from 'node:fs/promises'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { spaceOf } from '../../../base/file-system-space.js'

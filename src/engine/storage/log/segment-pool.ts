@@ -9,6 +9,7 @@
  *    the frame that makes it obsolete is durable.
  * 3. A file is durable, with its name and size, before it is offered for writing.
  */
+import { isOverQuota } from '../../../base/file-system-space.js'
 import { blockBytes, type LogEnvironment, type LogFile } from './log-files.js'
 
 /** A log's first file is this many times smaller than a full-grown one. Each next file is `growthFactor` larger. */
@@ -144,6 +145,16 @@ export class SegmentPool {
     await space.whenRoom(bytes, async () => segment.file.extend?.(start, bytes))
     space.consume(bytes)
     this.#extendedBytes.set(segment, start + bytes)
+  }
+
+  /**
+   * Writes a frame again that a quota has refused, and throws any other error. A copy-on-write file system charges the
+   * quota for allocated space too. The whole frame is written, so nothing depends on what the failed write left.
+   */
+  async repeatWithinQuota(error: unknown, { file }: Segment, frame: Uint8Array, position: number): Promise<void> {
+    const { space } = this.#environment
+    if (space === undefined || !isOverQuota(error)) throw error
+    await space.whenRoom(frame.length, () => file.write(frame, position))
   }
 
   async #create(): Promise<Segment> {

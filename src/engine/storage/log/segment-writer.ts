@@ -2,8 +2,8 @@
  * SegmentWriter appends frames to the newest segment of a Raft log, starts new segments, and maintains the anchor.
  *
  * Invariants:
- * 1. At most one frame is in flight, and none follows a failed one. Only the last frame can therefore be torn, and that
- *    frame was never acknowledged. Everything that is requested during one write goes into the next frame.
+ * 1. At most one frame is in flight, and no other follows a failed one. Only the last frame can therefore be torn, and
+ *    it was never acknowledged. Everything that is requested during one write goes into the next frame.
  * 2. The first frame of a segment holds the state of every group, so older segments are needed only for their entries.
  * 3. The anchor names a segment before anything in it is acknowledged, and before an older segment is given up.
  */
@@ -167,7 +167,11 @@ export class SegmentWriter {
     const bytes = records.finish()
     if (position + bytes.length > segment.bytes)
       await this.#options.pool.extend(segment, position, position + bytes.length)
-    await segment.file.write(bytes, position)
+    try {
+      await segment.file.write(bytes, position)
+    } catch (error) {
+      await this.#options.pool.repeatWithinQuota(error, segment, bytes, position)
+    }
     this.#end = { segment, number, frames: frames + 1, position: position + bytes.length, lastGroups: records.groups }
     segment.bytes = Math.max(segment.bytes, this.#end.position)
   }
