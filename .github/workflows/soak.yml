@@ -39,8 +39,8 @@ jobs:
       - name: Install the programs that the tests need
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends btrfs-progs chromium default-jdk-headless iproute2 maven nftables prometheus wine wine64
-          micromamba create -q -y -p /opt/spark -c conda-forge --no-deps pyspark=4.1
+          apt-get install -y -qq --no-install-recommends btrfs-progs chromium default-jdk-headless iproute2 maven nftables prometheus python3-pip wine wine64
+          python3 -m pip install -q --no-deps --no-compile --target /opt/spark pyspark==4.3.0
           micromamba create -q -y -p /opt/seaweedfs -c conda-forge seaweedfs=4.18
           ln -s /opt/seaweedfs/bin/weed /usr/local/bin/
       - run: npm ci

@@ -44,8 +44,8 @@ export async function findSparkSubmit(): Promise<string> {
   }
   const advice = home
     ? `SPARK_HOME is ${home}, which has no bin/spark-submit: set it to the directory of Apache Spark`
-    : 'spark-submit was not found: install Java 17 and Apache Spark, for example with ' +
-      '`conda install -c conda-forge pyspark`, and put spark-submit on the PATH or set SPARK_HOME'
+    : 'spark-submit was not found: install Java and Apache Spark, for example with ' +
+      '`pip install pyspark`, and put spark-submit on the PATH or set SPARK_HOME'
   throw new QuorateError('NOT_INSTALLED', advice, false)
 }
 

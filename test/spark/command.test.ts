@@ -45,7 +45,7 @@ describe('quorate run --engine spark', () => {
       const words = ['sort', 'in.txt', '--engine', 'spark']
       const missing = await project.run(words, { SPARK_HOME: '', PATH: project.directory })
       expect(missing.code).to.equal(1)
-      expect(missing.error).to.match(/spark-submit was not found: install Java 17 and .*pyspark.*NOT_INSTALLED/)
+      expect(missing.error).to.match(/spark-submit was not found: install Java and .*pyspark.*NOT_INSTALLED/)
       const misplaced = await project.run(words, { SPARK_HOME: project.directory })
       expect(misplaced.error).to.include('which has no bin/spark-submit')
     }))

@@ -8,11 +8,15 @@ package quorate;
 
 import java.io.File;
 import java.io.IOException;
+import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.MethodType;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
 import org.apache.hadoop.io.IOUtils;
+import org.apache.spark.SparkConf;
 import org.apache.spark.SparkEnv;
 import org.apache.spark.SparkFiles;
 import org.apache.spark.TaskContext;
@@ -46,9 +50,25 @@ public class NodeTask implements PairFlatMapFunction {
     return attempt;
   }
 
+  /**
+   * To compile a call, Janino loads the types of all methods of its class, and Spark 4.3 does not ship all those of
+   * SparkEnv. A method handle loads only its own.
+   */
+  static SparkConf executorConf() {
+    try {
+      MethodHandles.Lookup lookup = MethodHandles.publicLookup();
+      MethodHandle get = lookup.findStatic(SparkEnv.class, "get", MethodType.methodType(SparkEnv.class));
+      MethodHandle conf = lookup.findVirtual(SparkEnv.class, "conf", MethodType.methodType(SparkConf.class));
+      return (SparkConf) MethodHandles.filterReturnValue(get, conf).invokeWithArguments(new ArrayList());
+    } catch (Throwable error) {
+      throw new IllegalStateException("The settings of the executor cannot be read", error);
+    }
+  }
+
   static class SparkAttempt implements Iterator, TaskCompletionListener {
     private final TaskContext context = TaskContext.get();
-    private final String host = SparkEnv.get().blockManager().blockManagerId().host();
+    private final String host = Utils.localHostName();
+    private final SparkConf conf = executorConf();
     private final ArrayDeque output = new ArrayDeque();
     private final NodeTask task;
     private final Iterator input;
@@ -64,7 +84,7 @@ public class NodeTask implements PairFlatMapFunction {
       this.input = input;
       files = new HadoopFiles(task.configuration.value());
       String usualNode = new File(task.driverNode).canExecute() ? task.driverNode : "node";
-      node = SparkEnv.get().conf().get("spark.quorate.node", usualNode);
+      node = conf.get("spark.quorate.node", usualNode);
       File bundle = new File(SparkFiles.get(task.bundle)).getAbsoluteFile();
       ProcessBuilder builder = new ProcessBuilder(new String[] {"/bin/sh", "-c", SCRIPT, "sh", node, bundle.getPath()});
       process = builder.directory(bundle.getParentFile()).redirectError(ProcessBuilder.Redirect.INHERIT).start();
@@ -111,7 +131,7 @@ public class NodeTask implements PairFlatMapFunction {
     }
 
     private List describeAttempt() {
-      String directory = new File(Utils.getLocalDir(SparkEnv.get().conf())).getAbsolutePath();
+      String directory = new File(Utils.getLocalDir(conf)).getAbsolutePath();
       return Channel.listOf(task.settings, directory, host, context.partitionId(), context.attemptNumber() + 1);
     }
 
