@@ -8,10 +8,11 @@
  * 3. The name of a shared file contains a hash. If the package is replaced under a running process, a later import
  *    fails instead of mixing two releases.
  */
-import { chmodSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { basename, dirname, join } from 'node:path'
+import { chmodSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { basename, join, relative } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { build } from 'rolldown'
+import { dts } from 'rolldown-plugin-dts'
 import { standaloneModules } from '../dist/src/base/package-files.js'
 
 const dist = fileURLToPath(new URL('../dist', import.meta.url))
@@ -90,17 +91,22 @@ ${[...modules].map((module) => `import('./${module}.js')`).join('\n')}
   writeFileSync(join(target, 'traced-files.cjs'), code)
 }
 
+/** @type {import('rolldown').InputOptions} */
+const shared = {
+  cwd: dist,
+  platform: 'node',
+  treeshake: { moduleSideEffects: false },
+  external: (specifier, importer) => importer !== undefined && /^(?:node:|[@\w][\w/.-]*$)/.test(specifier),
+  onLog: (level, log, handle) => handle(level === 'warn' ? 'error' : level, log),
+}
+
 async function bundleCode() {
   const entries = [...modulesIn(manifest.exports), ...modulesIn(manifest.bin), ...standaloneModules]
   await build({
-    cwd: dist,
+    ...shared,
     input: Object.fromEntries(entries.map((module) => [module, join(source, `${module}.js`)])),
-    platform: 'node',
-    external: (specifier, importer) => importer !== undefined && /^(?:node:|[@\w][\w/.-]*$)/.test(specifier),
-    treeshake: { moduleSideEffects: false },
     optimization: { inlineConst: false },
     preserveEntrySignatures: 'allow-extension',
-    onLog: (level, log, handle) => handle(level === 'warn' ? 'error' : level, log),
     output: {
       dir: target,
       chunkFileNames: ({ name }) => `chunks/${name.split('-').length > 3 ? 'shared' : name}-[hash].js`,
@@ -114,20 +120,20 @@ async function bundleCode() {
   })
 }
 
-/** Copies the declarations that the exports refer to, directly or not. */
-function copyDeclarations() {
-  const modules = new Set(modulesIn(manifest.exports).map((module) => join(module)))
-  for (const module of modules) {
-    const text = readFileSync(join(source, `${module}.d.ts`), 'utf8')
-    // No editor shows a file's opening comment, which is for contributors.
-    const [header = ''] = /^\/\*\*.*?\*\/\n/s.exec(readFileSync(join(dist, '../src', `${module}.ts`), 'utf8')) ?? []
-    mkdirSync(dirname(join(target, module)), { recursive: true })
-    writeFileSync(join(target, `${module}.d.ts`), text.replace(header, ''))
-    for (const [, path = ''] of text
-      .replace(/\/\*\*.*?\*\//gs, '')
-      .matchAll(/(?:from |import[ (])['"](\..*?)\.js['"]/g))
-      modules.add(join(dirname(module), path))
+/** Writes the declarations that the exports refer to, directly or not, each in the file of its module. */
+async function bundleDeclarations() {
+  /** No editor shows a file's opening comment, which is for contributors. */
+  const load = (/** @type {string} */ id) => {
+    const original = join(dist, '../src', relative(source, id).replace(/d\.ts$/, 'ts'))
+    const [header = ''] = /^\/\*\*.*?\*\/\n/s.exec(readFileSync(original, 'utf8')) ?? []
+    return readFileSync(id, 'utf8').replace(header, '')
   }
+  await build({
+    ...shared,
+    input: modulesIn(manifest.exports).map((module) => join(source, `${module}.d.ts`)),
+    plugins: [{ name: 'headers', load }, dts({ dtsOnly: true, tsconfig: false })],
+    output: { dir: target, preserveModules: true, preserveModulesRoot: source },
+  })
 }
 
 /**
@@ -156,6 +162,6 @@ rmSync(target, { recursive: true, force: true })
 await bundleCode()
 // A project that links to this directory runs the file directly.
 chmodSync(join(dist, '..', manifest.bin.quorate), 0o755)
-copyDeclarations()
+await bundleDeclarations()
 writeTracedFiles()
 for (const module of new Set(modulesIn(manifest.exports))) writeCommonJsEntry(module)
