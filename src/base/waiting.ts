@@ -40,22 +40,6 @@ export function yieldTick(runtime: Pick<Runtime, 'defer'>): Promise<void> {
   return new Promise((resolve) => runtime.defer(resolve))
 }
 
-/** Creates a promise together with the functions that settle it. */
-export function createDeferred<Value = void>() {
-  let resolveOnce: ((value: Value) => void) | undefined
-  let reject!: (error: unknown) => void
-  const promise = new Promise<Value>((onResolved, onRejected) => {
-    resolveOnce = onResolved
-    reject = onRejected
-  })
-  // Resolving a promise again is slow, because Node.js reports it as `multipleResolves`.
-  const resolve = (value: Value): void => {
-    resolveOnce?.(value)
-    resolveOnce = undefined
-  }
-  return { promise, resolve, reject }
-}
-
 /** Callers that wait for an event. A wake-up is not remembered, so each must check its condition before it waits. */
 export class Waiters {
   readonly #waiting = new Set<() => void>()

@@ -12,7 +12,6 @@ import { withDefaults } from '../base/options/options.js'
 import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
-import { createDeferred } from '../base/waiting.js'
 import { createWarner } from '../engine/local/corruption.js'
 import { LocalEngine } from '../engine/local/local-engine.js'
 import type { LocalIdentity } from '../engine/local/local-identity.js'
@@ -93,7 +92,7 @@ export function openLocalEngine(
  */
 export async function countDowntime(options: LocalOptions, engine: LocalEngine): Promise<DowntimeService> {
   const { runtime = systemRuntime, longDowntime } = options
-  const refused = createDeferred<never>()
+  const refused = Promise.withResolvers<never>()
   const downtime = new DowntimeService({
     nodeId: localMember,
     runtime,

@@ -18,7 +18,7 @@ import { withDefaults } from '../base/options/options.js'
 import { checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
-import { createDeferred, waitAtMost } from '../base/waiting.js'
+import { waitAtMost } from '../base/waiting.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
 import { Reconciler } from '../cluster/balance/reconciler.js'
 import { ShardMover } from '../cluster/balance/shard-mover.js'
@@ -135,7 +135,7 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     notices.reportFailure(error, corruptGroup)
     environment.onFailure(error, corruptGroup)
   }
-  const refused = createDeferred<unknown>()
+  const refused = Promise.withResolvers<unknown>()
   let onLongDowntime = refused.resolve
   notices.nodeId = id ?? ''
   const member = await openComponents(options, {

@@ -13,7 +13,6 @@ import { checkTimeout } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
-import { createDeferred } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { describeJob } from './errors.js'
 import { publicIdOf, type QueueRecords } from './records.js'
@@ -43,7 +42,7 @@ export class JobTurns {
     limit.add(1, 0)
     const keys = [{ name: this.#records.prefix + id }]
     const access = mode === 'shared' ? { reads: keys, writes: [] } : { reads: [], writes: keys }
-    const turn = createDeferred()
+    const turn = Promise.withResolvers<void>()
     let isFirst = false
     const leave = this.#order.enter(access, () => {
       isFirst = true

@@ -1,7 +1,6 @@
 /** Tests, in simulated time, how long closing waits for a disk, and what it leaves running. */
 import { expect } from 'chai'
 import { unlessStalled } from '../../src/base/disk-wait.js'
-import { createDeferred } from '../../src/base/waiting.js'
 import type { OpenDatabase } from '../../src/engine/storage/leveldb/database.js'
 import { type Node, openNode } from '../../src/index.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
@@ -51,7 +50,7 @@ describe('closing a member', () => {
   for (const isRemoved of [false, true])
     it(`ends within 20 seconds on a hung disk and leaves no timer${isRemoved ? ', after its removal' : ''}`, async () => {
       const { runtime, disk, a, b, c, write } = await openCluster()
-      const repaired = createDeferred()
+      const repaired = Promise.withResolvers<void>()
       disk.beforeWrite = () => repaired.promise
       await write()
       await runtime.settle(a.lock('held').acquire())

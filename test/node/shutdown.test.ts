@@ -6,7 +6,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
-import { createDeferred } from '../../src/base/waiting.js'
 import { createLocks, type NamedLock, type Node, openLocal, openNode, type RunScope } from '../../src/index.js'
 import { Queue } from '../../src/queue/index.js'
 import { openMemory } from '../../src/testing/index.js'
@@ -16,7 +15,7 @@ import { usualThreadMode } from '../support/thread-mode.js'
 
 /** Starts a function under a lock. It ignores its signal, and runs `last` when it is told to finish. */
 async function enter(lock: NamedLock, last: () => unknown = () => {}) {
-  const [entered, gate] = [createDeferred<RunScope>(), createDeferred()]
+  const [entered, gate] = [Promise.withResolvers<RunScope>(), Promise.withResolvers<void>()]
   const failure = failureOf(
     lock.run((scope) => {
       entered.resolve(scope)
@@ -92,7 +91,7 @@ describe('stopping a store', () => {
   it('finishes jobs, functions and their own locks, and takes no other work', async () => {
     const nested = () => leaving.lock('nested').run(() => leaving.kv.increment('done', 1))
     const queue = new Queue(leaving.kv, 'jobs')
-    const [started, gate] = [createDeferred(), createDeferred()]
+    const [started, gate] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()]
     for (const data of [1, 2]) await queue.add(data)
     queue.work(async () => {
       started.resolve()

@@ -48,14 +48,15 @@ export function useNextRelease(): NextRelease {
 }
 
 async function build(directory: string): Promise<Release & Pick<NextRelease, 'load'>> {
-  await cp(compiled, join(directory, 'src'), {
+  await cp(compiled, join(directory, 'dist/src'), {
     recursive: true,
     filter: (file) => !file.endsWith('.map') && !file.endsWith('.d.ts'),
   })
+  await symlink(join(compiled, '../native'), join(directory, 'dist/native'))
   await symlink(modules, join(directory, 'node_modules'))
   await writeFile(join(directory, 'package.json'), '{ "type": "module" }')
   const change = async (file: string, changes: readonly (readonly [string, string])[]) => {
-    const path = join(directory, 'src', file)
+    const path = join(directory, 'dist/src', file)
     let text = await readFile(path, 'utf8')
     for (const [before, after] of changes) {
       if (text.split(before).length !== 2) throw new Error(`Expected ${file} to contain "${before}" exactly once`)
@@ -74,7 +75,7 @@ async function build(directory: string): Promise<Release & Pick<NextRelease, 'lo
       'if (this.#context.ownership.protocolVersion >= quorateNextRelease.writesFrom) { payload[0] = 99; quorateNextRelease.newEntries++; }\n        stampEntry(payload,',
     ],
   ])
-  const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)
+  const load = (file: string) => import(pathToFileURL(join(directory, 'dist/src', file)).href)
   const [{ openNode }, { tcp }] = (await Promise.all([load('index.js'), load('transport/tcp.js')])) as [
     typeof Index,
     typeof Tcp,

@@ -11,7 +11,7 @@ import { ConditionFailedError, messageOf } from '../../base/errors.js'
 import { failureFields, type ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import { createDeferred, Waiters, waitAtMost } from '../../base/waiting.js'
+import { Waiters, waitAtMost } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { openObjectStore } from '../../objects/open.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
@@ -74,7 +74,7 @@ export class Archiver {
   readonly #openedAtMs: number
   readonly #closed = sharedController()
   readonly #waiters = new Waiters()
-  readonly #caughtUp = createDeferred()
+  readonly #caughtUp = Promise.withResolvers<void>()
   #record: ArchiveRecord | undefined
   /** The record of the store from which this one was recovered or copied. */
   #inherited: ArchiveRecord | undefined

@@ -14,7 +14,6 @@
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { QuorateError, RefusedError } from '../../base/errors.js'
-import { createDeferred } from '../../base/waiting.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Address } from '../../transport/transport.js'
@@ -58,7 +57,7 @@ export class CloneGuard {
   readonly #options: CloneGuardOptions
   readonly #witness: CloneWitness
   readonly #loop: ControlLoop
-  readonly #ended = createDeferred()
+  readonly #ended = Promise.withResolvers<void>()
   #search: Search | undefined
 
   constructor(options: CloneGuardOptions) {

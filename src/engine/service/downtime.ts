@@ -16,7 +16,6 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { formatDateMs, type Runtime } from '../../base/runtime.js'
-import { createDeferred } from '../../base/waiting.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { downtimeProtocolVersion, encodeDowntimeEntry, type SavedClocks } from '../../kv/codec/downtime-entry.js'
 import { OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
@@ -95,7 +94,7 @@ export class DowntimeService {
   readonly #options: DowntimeServiceOptions
   readonly #leaderships = new WeakMap<TimedReplica, Leadership>()
   readonly #loop: ControlLoop
-  readonly #opened = createDeferred()
+  readonly #opened = Promise.withResolvers<void>()
   /** By leader: this node's wall clock minus its monotonic clock, when it last announced itself to that leader. */
   readonly #announced = new Map<NodeId, number>()
 
@@ -239,7 +238,7 @@ export class DowntimeService {
     const readings = this.#ownReading(replica)
     const sentMs = replica.logTimeMs()
     const others = replica.memberNodes.filter((node) => node !== nodeId)
-    const { promise, resolve } = createDeferred<Readings>()
+    const { promise, resolve } = Promise.withResolvers<Readings>()
     const requests = others.map(async (node) => {
       const wallClockMs = await peers?.read(node)
       if (wallClockMs === undefined || !isLeading()) return

@@ -13,7 +13,6 @@ import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { KeyOrder } from '../../base/key-order.js'
-import { createDeferred } from '../../base/waiting.js'
 import { type AwaitWithin, createAwaitWithin, stepOptions } from '../calls/kv-conveniences.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import { accessOf } from '../footprint.js'
@@ -42,7 +41,7 @@ interface Slot {
 
 class Call {
   /** Resolves when the call may try to commit. Without a slot, it runs alone. */
-  turn = createDeferred<Slot | undefined>()
+  turn = Promise.withResolvers<Slot | undefined>()
   onTried = (_hasCommitted: boolean) => {}
   hasEnded = false
 }
@@ -84,7 +83,7 @@ export class WriteOrder {
 
   /** Resolves when the writes of these keys that have been called so far have ended. */
   async awaitPendingWrites(names: readonly string[], next: () => WaitOptions): Promise<void> {
-    const first = createDeferred()
+    const first = Promise.withResolvers<void>()
     const leave = this.#order.enter(accessOf(names, []), first.resolve)
     await this.#awaitWithin(first.promise, next, earlierWrites).finally(leave)
   }
@@ -114,7 +113,7 @@ export class WriteOrder {
         } catch (error) {
           if (error !== notShared) throw error
         }
-        call.turn = createDeferred()
+        call.turn = Promise.withResolvers()
         call.onTried(false)
       }
     } finally {

@@ -1,8 +1,7 @@
 /**
- * Loads the module of a job, and transpiles it if Node.js cannot load it natively. That covers TypeScript that this
- * version of Node.js does not support (enums, `./helper.js` for `helper.ts`), and CommonJS that requires this package
- * where Node.js cannot require an ES module. It also provides `quorate/mapreduce` where the package is not installed,
- * as under `npx`.
+ * Loads the module of a job, and transpiles it if Node.js cannot load it natively. That covers TypeScript that
+ * Node.js does not support (enums, `./helper.js` for `helper.ts`). It also provides `quorate/mapreduce` where the
+ * package is not installed, as under `npx`.
  *
  * Invariant: a module is loaded once per process, and natively whenever Node.js can do so.
  */
@@ -31,9 +30,9 @@ export async function loadDefault(url: string): Promise<unknown> {
     return defaultOf(await import(url))
   } catch (error) {
     const isTypeScript = /^file:.*\.[cm]?ts$/.test(url)
-    const { code, message } = error as NodeJS.ErrnoException
+    const { message } = error as Error
     const lacksPackage = /^Cannot find (?:package|module) 'quorate['/]/.test(message)
-    if (!isTypeScript && !lacksPackage && code !== 'ERR_REQUIRE_ESM') throw error
+    if (!isTypeScript && !lacksPackage) throw error
     const loading = transpile(url)
     transpiled.set(url, loading)
     loading.catch(() => transpiled.delete(url))

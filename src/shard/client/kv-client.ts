@@ -15,7 +15,6 @@ import { publicMethods } from '../../base/public-calls.js'
 import { setRuntimeOf } from '../../base/runtime.js'
 import { closingSignals } from '../../base/signals.js'
 import { workOf } from '../../base/store-work.js'
-import { createDeferred } from '../../base/waiting.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
 import {
@@ -102,7 +101,7 @@ export class KvClient implements Store, Partitioned {
   readonly #conveniences: ConvenienceOptions
   readonly #transactions: ClusterTransactions
   /** Resolves when the node has joined its cluster, and rejects if it never will. */
-  readonly #joined = createDeferred()
+  readonly #joined = Promise.withResolvers<void>()
   #runningTransactions = 0
 
   constructor(options: KvClientOptions) {

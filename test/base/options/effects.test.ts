@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import type { Shape } from '../../../src/base/options/option-kinds.js'
 import { keepProcessAlive } from '../../../src/base/runtime.js'
-import { createDeferred } from '../../../src/base/waiting.js'
 import {
   createLocks,
   InvalidArgumentError,
@@ -75,7 +74,7 @@ describe('an option that a call accepts', () => {
   })
 
   it('`timeoutMs` closes a store that opens too late', async () => {
-    const [opened, closed] = [createDeferred<{ close(): Promise<void> }>(), createDeferred()]
+    const [opened, closed] = [Promise.withResolvers<{ close(): Promise<void> }>(), Promise.withResolvers<void>()]
     const cancel = keepProcessAlive()
     expect(await failureOf(() => openWithin({ timeoutMs: 1 }, () => opened.promise).finally(cancel))).to.include({
       code: 'TIMEOUT',

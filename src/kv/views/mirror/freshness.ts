@@ -10,7 +10,6 @@ import { inBackground } from '../../../base/background.js'
 import { detached } from '../../../base/detached.js'
 import { isTransient } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
-import { createDeferred } from '../../../base/waiting.js'
 import type { DecodingWatch } from '../../kv.js'
 
 export interface Moment {
@@ -24,7 +23,7 @@ export class Freshness {
   readonly #runtime: Runtime
   readonly #maxStaleMs: number
   readonly #onRenewed: () => void
-  readonly #callers = new Set<ReturnType<typeof createDeferred<void>>>()
+  readonly #callers = new Set<PromiseWithResolvers<void>>()
   #confirmed: Moment = { monotonicMs: Number.NEGATIVE_INFINITY, wallMs: Number.NEGATIVE_INFINITY }
   #watch: DecodingWatch | null = null
   #isRunning = false
@@ -60,7 +59,7 @@ export class Freshness {
 
   /** Waits for a new sync that leaves the copy readable. `limit` adds the caller's deadline and signal. */
   async awaitRenewal(limit: (renewed: Promise<void>) => Promise<void>): Promise<void> {
-    const caller = createDeferred()
+    const caller = Promise.withResolvers<void>()
     this.#callers.add(caller)
     this.renew()
     try {

@@ -7,7 +7,7 @@
 import { inBackground } from '../../../base/background.js'
 import { UnavailableError } from '../../../base/errors.js'
 import { isTransient, jitter } from '../../../base/retry.js'
-import { createDeferred, pause, yieldTick } from '../../../base/waiting.js'
+import { pause, yieldTick } from '../../../base/waiting.js'
 import { maxHoldMs, maxPinsPerStep, PinAction, type PinStep } from '../../../kv/codec/pin-protocol.js'
 import type { WaitOptions } from '../../../kv/kv.js'
 import type { Remaining } from '../../../kv/transactions/backend.js'
@@ -54,7 +54,7 @@ export class PinTaker {
     remaining: Remaining,
   ): Promise<TakenPins> {
     const lane = this.#laneOf(shards)
-    const { promise: taken, resolve, reject } = createDeferred<TakenPins>()
+    const { promise: taken, resolve, reject } = Promise.withResolvers<TakenPins>()
     const caller = { ...request, resolve, reject }
     lane.callers.add(caller)
     try {

@@ -16,7 +16,7 @@ import { inBackground } from '../../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { detached } from '../../../base/detached.js'
 import { UnavailableError } from '../../../base/errors.js'
-import { createDeferred, yieldTick } from '../../../base/waiting.js'
+import { yieldTick } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { maxReservationMs } from '../../../kv/codec/transaction-protocol.js'
 import { accessOf, type Footprint } from '../../../kv/footprint.js'
@@ -171,7 +171,7 @@ export class CommitQueues {
    * read, and would otherwise all have to lose a conflict first.
    */
   #awaitNextCall(queue: Queue, roundMs: number): Promise<void> {
-    const joined = createDeferred()
+    const joined = Promise.withResolvers<void>()
     queue.onJoin = joined.resolve
     const timeoutMs = maxRoundMs + Math.min(roundMs, 10 * maxRoundMs)
     return this.#options.awaitWithin(joined.promise, () => ({ timeoutMs }), 'a call joined').catch(() => {})

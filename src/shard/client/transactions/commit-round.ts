@@ -10,7 +10,6 @@ import { inBackground } from '../../../base/background.js'
 import { fromLatin1 } from '../../../base/bytes.js'
 import { KeyOrder } from '../../../base/key-order.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import { createDeferred } from '../../../base/waiting.js'
 import type { Footprint, Ticket } from '../../../kv/footprint.js'
 import type { AttemptFootprint, KeyState } from '../../../kv/transactions/backend.js'
 
@@ -21,7 +20,7 @@ export class Round {
   /** The keys as they will be when the calls so far have committed. */
   readonly states = new Map<string, KeyState>()
   /** Resolves when the calls may send their commits. */
-  readonly closed = createDeferred()
+  readonly closed = Promise.withResolvers<void>()
   /** The ticket of the round's reservation, if it has one. */
   ticket: Ticket | null = null
   /** Whether the store has refused one of the commits. */
@@ -57,11 +56,11 @@ export class QueuedCall {
   /** Whether the round must not start from a read that may be older than this call. */
   readonly needsFreshRead: boolean
   /** Resolves when the function may run. */
-  readonly turn = createDeferred<Round>()
+  readonly turn = Promise.withResolvers<Round>()
   /** Resolves to true when the call has added its writes to the round, or to false if the round goes on without it. */
-  readonly ran = createDeferred<boolean>()
+  readonly ran = Promise.withResolvers<boolean>()
   /** Resolves when the call leaves the round: its commit has ended, or it will send none here. */
-  readonly ended = createDeferred()
+  readonly ended = Promise.withResolvers<void>()
   hasEnded = false
 
   constructor(footprint: Footprint, runMs: number, needsFreshRead: boolean) {
@@ -83,7 +82,7 @@ export class RoundTurns {
   readonly #round: Round
   readonly #served: QueuedCall[] = []
   readonly #running = new Set<QueuedCall>()
-  readonly #allRan = createDeferred()
+  readonly #allRan = Promise.withResolvers<void>()
   readonly #commits: Promise<void>[] = []
   readonly #timers: Cancel[] = []
   #isTimeUp = false
