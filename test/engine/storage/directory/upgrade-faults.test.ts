@@ -45,7 +45,7 @@ const fixtures = [
 ] as const
 const ignore = () => {}
 /** Some file systems do not report their size. The upgrade then starts however little space there is. */
-const silentStatfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
+const silentStatfs = async () => ({ frsize: 4096, blocks: 0, bavail: 0 })
 
 /** Resolves to the signal that killed the process, or to null if it finished first. */
 async function upgradeInProcess(
@@ -313,7 +313,7 @@ describe('the copy of a directory of 0.1.0-preview on a full disk', () => {
   it('does not begin when the disk has too little space, and says how much it needs', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-killed', directory)
-      const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
+      const statfs = async () => ({ frsize: 4096, blocks: 1000, bavail: 3 })
       const message = await withReplaced('statfs', statfs, () => expectRefusal(directory))
       expect(message).to.match(/needs 1[01]\d{5} bytes of free disk space, but only 12288 are available$/)
       expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
