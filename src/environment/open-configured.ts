@@ -17,7 +17,7 @@ import { findMissingJobs } from '../node/check-values.js'
 import { type LocalStore, openLocal } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import { localTuning, nodeShapes } from '../node/option-shapes.js'
-import { withVariables } from '../objects/s3-settings.js'
+import { parseS3Url, withVariables } from '../objects/s3-settings.js'
 import { ConfiguredTransport } from './configured-transport.js'
 import { roleOf, type StoreRole } from './roles.js'
 import { SettingReader } from './setting-reader.js'
@@ -93,7 +93,8 @@ function withArchiveKey(options: StoreOptions, given: StoreOptions): StoreOption
 
 function withAwsVariables(options: StoreOptions, environment: NodeJS.ProcessEnv, role: StoreRole): StoreOptions {
   const { archive, jobStorage } = options
-  const s3 = role !== 'client' && isUrl(archive?.to) && withVariables(environment, archive!.s3)
+  const s3 =
+    role !== 'client' && isUrl(archive?.to) && parseS3Url(archive!.to) && withVariables(environment, archive!.s3)
   return {
     ...options,
     ...(s3 && { archive: { ...archive!, s3 } }),

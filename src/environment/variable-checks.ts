@@ -14,6 +14,11 @@ import { knownVariables, mayBeEmpty, pathVariables } from './setting-table.js'
 /** Throws InvalidArgumentError if a variable is empty, unexpanded or misspelled. */
 export function checkVariables(environment: NodeJS.ProcessEnv): void {
   for (const [name, value = ''] of Object.entries(environment)) {
+    // Node.js keeps the mark of a file that was saved as "UTF-8 with BOM" in the name of its first variable.
+    if (/^\uFEFF(?:QUORATE_|AWS_|NODE_ENV$)/.test(name))
+      throw new InvalidArgumentError(
+        `The name of ${name.slice(1)} begins with a byte order mark: save the environment file as UTF-8 without one`,
+      )
     if (!knownVariables.includes(name)) {
       // `quorate lock` describes its lock to its program, which may run other commands.
       if (!describesService(name, value) && !name.startsWith('QUORATE_LOCK_')) checkUnknown(name, environment)
@@ -26,8 +31,14 @@ export function checkVariables(environment: NodeJS.ProcessEnv): void {
 /** Checks the value of a variable, or of its flag. `label` names the one that was used. */
 export function checkExpanded(variable: string, label: string, value: string): void {
   // A secret may have any characters, but one that is only a reference could be guessed.
-  const isReference = /^["']?(?:\$\{.*\}|\$\(.*\)|\$[A-Z_][A-Z\d_]*|%[A-Za-z_]\w*%|\{\{.*\}\})["']?$/.test(value.trim())
+  const isReference = /^["']?(?:\$\{.*\}|\$\(.*\)|\$[A-Z_][A-Z\d_]*|%[A-Za-z_]\w*%|\{\{.*\}\}|`.*`)["']?$/.test(
+    value.trim(),
+  )
   if (isReference || pathVariables.includes(variable)) refuseShellSyntax(label, value)
+  if (!pathVariables.includes(variable)) return
+  if (/\s#/.test(value)) throw new InvalidArgumentError(`${label} has a comment: put it on a line of its own`)
+  if (/^(?:true|false|on|off|yes|no|none|null|undefined)$/i.test(value.trim()))
+    throw new InvalidArgumentError(`${label} is not a switch: give it a name, or remove it`)
 }
 
 function checkUnknown(name: string, environment: NodeJS.ProcessEnv): void {

@@ -74,7 +74,7 @@ export function openNodeIn(environment: NodeJS.ProcessEnv, rawOptions: NodeOptio
 
 /** @internal */
 export function isProductionIn(environment: NodeJS.ProcessEnv): boolean {
-  return environment.NODE_ENV?.trim().toLowerCase() === 'production'
+  return /^[\s"']*production[\s"']*$/i.test(environment.NODE_ENV ?? '')
 }
 
 async function open(rawOptions: NodeOptions, isProduction: boolean): Promise<Node> {

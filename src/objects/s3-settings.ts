@@ -23,8 +23,8 @@ export const amazonEndpoint = (region: string): string =>
 
 const variable = (env: NodeJS.ProcessEnv, name: string) => env[name]?.trim() || undefined
 
-/** Throws InvalidArgumentError, with the code `UNAUTHENTICATED` for invalid credentials. */
-export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
+/** Throws InvalidArgumentError. */
+export function parseS3Url(url: string): Pick<S3Settings, 'bucket' | 'key'> {
   const [, bucket, key = ''] = /^s3:\/\/(\w[\w.-]*)(?:\/(.*))?$/is.exec(url) ?? []
   if (bucket === undefined)
     throw new InvalidArgumentError(
@@ -33,6 +33,12 @@ export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
   // HTTP clients and proxies would resolve such parts, and reach another object.
   if (/(?:^|\/)\.\.?(?:\/|$)|^\/|\/\//.test(key) || !key.isWellFormed())
     throw new InvalidArgumentError(`Expected a well-formed name without empty, "." or ".." parts, got ${url}`)
+  return { bucket, key }
+}
+
+/** Throws InvalidArgumentError, with the code `UNAUTHENTICATED` for invalid credentials. */
+export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
+  const { bucket, key } = parseS3Url(url)
   const { credentials: given = keysIn(process.env) } = options
   const { region, endpoint } = serviceOf(options, process.env, given !== undefined)
   if (region !== undefined && !/^[\w-]+$/.test(region))

@@ -14,6 +14,7 @@ import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js
 import { callback, shape, string } from '../base/options/option-kinds.js'
 import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
+import { warnOnce } from '../base/warn-once.js'
 import { toPage } from './page.js'
 import { metricsType } from './prometheus.js'
 import { Reports, type StatusSource, type StatusStore } from './reports.js'
@@ -165,7 +166,9 @@ function createRouter<Incoming>(node: StatusSource | StatusStore, options: Statu
 async function refusalOf(authorize: () => unknown): Promise<Reply | undefined> {
   try {
     return (await authorize()) === true ? undefined : { code: 403, type: 'text/plain', body: notAuthorized }
-  } catch {
+  } catch (error) {
+    // Any visitor may be able to cause this, so it is reported only once.
+    warnOnce('QUORATE_AUTHORIZE', 'the function `authorize` of a status handler has failed', messageOf(error))
     return { code: 500, type: 'text/plain', body: 'The function `authorize` of the status handler has failed\n' }
   }
 }

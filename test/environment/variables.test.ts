@@ -103,6 +103,21 @@ describe('a setting', () => {
     }
   })
 
+  it('is refused if an environment file has garbled it', async () => {
+    for (const name of ['QUORATE_ARCHIVE', 'NODE_ENV', 'AWS_ENDPOINT_URL'])
+      await expectRefusal(
+        open({ env: { [`\uFEFF${name}`]: 'a' } }),
+        new RegExp(`${name} begins with a byte order mark`),
+      )
+    await expectRefusal(open({ env: { QUORATE_DATA: './data # the volume' } }), /QUORATE_DATA has a comment/)
+    for (const word of ['true', 'False', 'undefined'])
+      await expectRefusal(open({ env: { QUORATE_ARCHIVE: word } }), /QUORATE_ARCHIVE is not a switch/)
+    const env = { QUORATE_ROLE: 'client', QUORATE_SECRET: '`cat /run/secrets/hush-of-the-cluster`' }
+    await expectRefusal(open({ env }), /QUORATE_SECRET has quotes/)
+    await expectRefusal(open({ env: { NODE_ENV: '"production"' } }), /NODE_ENV is production/)
+    await expectRefusal(open({ env: { QUORATE_ARCHIVE: 'file:///a', AWS_REGION: 'other' } }), /Expected a path/)
+  })
+
   it('may be a path with other uses of those characters, or any secret', async () => {
     for (const path of ["/home/o'brien", 'C:\\RUNNER~1\\a', '\\\\host\\c$\\a', '50%/100%', 'a~', 'a%20b%20c', '{a}'])
       checkVariables({ QUORATE_DATA: path })

@@ -3,7 +3,17 @@
  * manual's first examples with each package manager and runtime. Dependencies come from the configured registry.
  */
 
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -261,9 +271,11 @@ describe('the packed package', function () {
 
   for (const sdk of ['oldest', 'current'] as const)
     it(`uses S3 with the ${sdk} AWS SDK beside it`, async () => {
-      const range = (sdk === 'oldest' ? manifest.peerDependencies : manifest.devDependencies)['@aws-sdk/client-s3']!
       const directory = createProject(join(tempDirectory, `sdk-${sdk}`))
-      await run([...npmInstall, tarball, `@aws-sdk/client-s3@${range.slice(1)}`], directory)
+      const oldest = `@aws-sdk/client-s3@${manifest.peerDependencies['@aws-sdk/client-s3']!.slice(1)}`
+      await run([...npmInstall, tarball, ...(sdk === 'oldest' ? [oldest] : [])], directory)
+      // The current one comes from our lockfile, because its packages do not resolve while a release is being published.
+      if (sdk === 'current') symlinkSync(join(root, 'node_modules/@aws-sdk'), join(directory, 'node_modules/@aws-sdk'))
       writeFileSync(join(directory, 's3.mjs'), s3Program)
       await using s3 = await S3Mock.start({ text: 'to be or not to be' })
       expect(await run([process.execPath, 's3.mjs'], directory, s3.environment)).to.equal('[true,[]]\n4\n')

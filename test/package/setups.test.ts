@@ -2,7 +2,7 @@
  * Tests the packed and installed package with the compilers, test runners and bundlers of applications. Each setup runs
  * the scenarios of setup-sources.ts. A setting that a setup needs is read from the manual.
  */
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -184,7 +184,8 @@ describe('a project with the packed package', function () {
 
   it('passes its tests in Vitest', async () => {
     write('vitest/store.test.ts', testsFor('vitest', 'vi'))
-    const report = await node(['../node_modules/vitest/vitest.mjs', 'run', '--reporter=json'], {}, 'vitest')
+    await node(['../node_modules/vitest/vitest.mjs', 'run', '--reporter=json', '--outputFile=out.json'], {}, 'vitest')
+    const report = readFileSync(join(project, 'vitest/out.json'), 'utf8')
     expect(JSON.parse(report)).to.include({ success: true, numPassedTests: 3 })
   })
 

@@ -10,6 +10,7 @@ import { freeAddresses } from '../../scripts/workspace.js'
 import { isLocalRequest } from '../../src/environment/status-server.js'
 import { open, type Quorate } from '../../src/index.js'
 import { statusFetchHandler, statusHandler } from '../../src/status/index.js'
+import { withWarnings } from '../support/warnings.js'
 import { textOf, withServer } from './support/http.js'
 
 const paths = ['', '/', '/json', '/json/?a', '/metrics', '/live', '/ready']
@@ -44,6 +45,14 @@ describe('the names on the status page', () => {
   const fail = () => {
     throw new Error('no session for ada@example.org')
   }
+  it('are hidden by an authorize that fails, which is reported once', () =>
+    withWarnings('QUORATE_AUTHORIZE', async (messages) => {
+      const handler = statusFetchHandler(store, { authorize: fail })
+      for (const path of ['/', '/json']) await handler(new Request(`http://localhost${path}`))
+      await new Promise((resolve) => process.nextTick(resolve))
+      expect(messages).to.have.length(1)
+    }))
+
   for (const [title, authorize, expected] of [
     ['are hidden by default', undefined, refusedWith(403)],
     ['are shown if authorize returns true', () => true, shown],

@@ -184,11 +184,10 @@ export class ChainWriter {
 
   /** Starts over if the chain cannot be continued in the destination. */
   async #inspect(): Promise<void> {
-    const { runtime, envelope } = this.#options
+    const { runtime, envelope, source } = this.#options
     const progress = this.#progress
     const { sequence, keyId } = progress
-    const isForeign = (segment: SegmentInfo) => segment.sequence > this.#lastForeign && segment.writer !== this.#id
-    const state = await inspect(this.#timeline, progress, isForeign)
+    const state = await inspect(this.#timeline, progress, source, { id: this.#id, lastForeign: this.#lastForeign })
     if (state === 'continued') await this.#startTimeline('another copy of this store has continued the archive')
     else if (state === 'absent') await this.#replaceAbsent()
     else if (sequence > 0 && keyId !== '' && envelope.keyId === '')

@@ -2,8 +2,10 @@
 import { crc32 } from 'node:zlib'
 import { afterTick } from '../../base/runtime.js'
 import { isUnreadable } from './envelope.js'
+import { recordsOf } from './newest-records.js'
 import { firstNeeded, type Progress } from './progress.js'
-import { nameOf, type SegmentInfo, type Timeline } from './timeline.js'
+import type { StoreSource } from './store-source.js'
+import { isPoint, nameOf, type SegmentInfo, type Timeline } from './timeline.js'
 
 const namesPerTick = 1000
 
@@ -15,13 +17,49 @@ const namesPerTick = 1000
 export async function inspect(
   timeline: Timeline,
   progress: Progress,
-  isForeign: (segment: SegmentInfo) => boolean,
+  source: StoreSource,
+  writer: { readonly id: string; readonly lastForeign: number },
 ): Promise<'continued' | 'absent' | 'incomplete' | 'intact'> {
   const segments = await timeline.segments(firstNeeded(progress))
-  if (segments.some(isForeign)) return 'continued'
+  const foreign = segments.filter((segment) => segment.writer !== writer.id)
+  if (foreign.some(({ sequence }) => sequence > writer.lastForeign)) return 'continued'
+  for (const segment of foreign.filter((each) => each.sequence > progress.sequence && isPoint(each)))
+    if (await hasOtherChanges(timeline, progress, source, segment).catch(falseIfUnreadable)) return 'continued'
   const isStored = ({ sequence }: SegmentInfo) => sequence <= progress.sequence
   if (progress.sequence > 0 && !segments.some(isStored) && !(await timeline.segments()).some(isStored)) return 'absent'
   return (await hasChain(timeline, progress, segments).catch(falseIfUnreadable)) ? 'intact' : 'incomplete'
+}
+
+/**
+ * One segment that the progress lacks may be a replaced writer's, or all that the store had archived before it was
+ * reverted. Only in the first case does the store's history have the same changes.
+ */
+async function hasOtherChanges(
+  timeline: Timeline,
+  progress: Progress,
+  source: StoreSource,
+  segment: SegmentInfo,
+): Promise<boolean> {
+  const { previous, point, pages } = await timeline.read(segment)
+  if (progress.positions === null || progress.previous === null || previous !== progress.previous) return false
+  let difference = await checksumOf(pages)
+  for (let { positions } = progress; ;) {
+    const changes = await source.readChanges(positions, point!, true)
+    if (changes === null) return true
+    difference -= await checksumOf(changes.pages)
+    if (changes.isComplete) return difference !== 0
+    positions = changes.positions
+  }
+}
+
+/** It is a sum, because the order of the records depends on the groups that the shards are in. */
+async function checksumOf(pages: readonly Uint8Array[]): Promise<number> {
+  let sum = 0
+  for (const page of pages) {
+    for (const { text } of recordsOf(page)) sum += crc32(text)
+    await afterTick()
+  }
+  return sum
 }
 
 async function hasChain(timeline: Timeline, progress: Progress, segments: readonly SegmentInfo[]): Promise<boolean> {

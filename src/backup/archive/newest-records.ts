@@ -75,7 +75,7 @@ export class NewestRecords {
   }
 }
 
-function recordsOf(page: Uint8Array): PageRecord[] {
+export function recordsOf(page: Uint8Array): PageRecord[] {
   const buffer = asBuffer(page)
   const records: PageRecord[] = []
   for (const reader = new Reader(page); reader.remaining > 0;) {

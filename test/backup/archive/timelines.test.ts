@@ -99,6 +99,35 @@ describe('the timelines of an archive', () => {
     await expectFailure(verifyBackup(site.to), 'AMBIGUOUS_ARCHIVE')
   })
 
+  for (const last of ['the same', 'a lost', 'another'])
+    scenario(
+      `fork unless the store has made the changes of a point that it has not recorded: ${last} write`,
+      async (site) => {
+        const [location, copy] = [join(site.directory, 'data'), join(site.directory, 'copy')]
+        const withoutArchive = async (value: string) => {
+          await using store = await openLocal({ location })
+          await store.kv.put('b', value)
+        }
+        const { timeline } = await run(site, 'a')
+        if (last === 'the same') await withoutArchive('first')
+        cpSync(location, copy, { recursive: true })
+        if (last !== 'the same') await withoutArchive('first')
+        const before = site.files()
+        await (await site.open()).close()
+        // A crash would not have left the closing point.
+        const added = site.files().filter((file) => !before.includes(file))
+        for (const file of added.slice(1)) rmSync(file)
+        rmSync(location, { recursive: true })
+        renameSync(copy, location)
+        if (last === 'another') await withoutArchive('other')
+        const { content } = await run(site, 'c')
+        if (last === 'the same') {
+          expect(timelinesOf(site)).to.deep.equal([timeline])
+          expect(await restoredContent(site.to)).to.deep.equal(content)
+        } else await expectFailure(verifyBackup(site.to), 'AMBIGUOUS_ARCHIVE')
+      },
+    )
+
   scenario('are deleted by a successor whose own points span the retention, oldest first', async (site) => {
     const unrelated = await run(site, 'x', { name: 'unrelated', days: -99 })
     await site.init('first')
