@@ -2,8 +2,9 @@
  * The changes that let LevelDB continue after a full disk or an exceeded quota. They are applied after those of
  * `changes.mjs`, and under the same rules. The stock binary refuses all writes from such an error until it is reopened.
  *
- * Invariant: an error is forgiven only if it cannot have touched a file that the database depends on. It comes either
- * from reserving space, or from a new table, which is then deleted. A failed sync of a log or MANIFEST stays final.
+ * Invariant: an error is forgiven only if it cannot have touched a file that the database depends on. It comes from
+ * reserving space, from a record that is then cut off again, or from a new table, which is then deleted. A failed sync of
+ * a log or MANIFEST stays final.
  */
 import { after, before, database, leveldb, posix } from './edits.mjs'
 
@@ -16,15 +17,40 @@ export const fullDiskChanges = [
   after(
     `${leveldb}/include/leveldb/env.h`,
     '  virtual Status Append(const Slice& data) = 0;\n',
-    '  virtual Status Reserve(size_t bytes) { return Status::OK(); }\n',
+    `  virtual Status Reserve(size_t bytes) { return Status::OK(); }
+  virtual bool Withdraw(Status* failure) { return false; }
+`,
   ),
+  before(posix, '#include <stdlib.h>\n', '#ifdef OS_LINUX\n#include <stdio_ext.h>\n#endif\n'),
   {
     file: posix,
     find: '  virtual Status Append(const Slice& data) {\n',
     replace: `  uint64_t written_ = 0;
 #ifdef OS_LINUX
   uint64_t reserved_ = 0;
+  uint64_t record_start_ = 0;
+
+  // A copy-on-write file system can refuse a write into allocated blocks too. This cuts off what the record has left.
+  virtual bool Withdraw(Status* failure) {
+    const int fd = fileno(file_);
+    for (const int error : {ENOSPC, EDQUOT}) {
+      // In a file that was opened for appending, the offsets are unknown.
+      if (!failure->ToString().ends_with(strerror(error)) || (fcntl(fd, F_GETFL) & O_APPEND)) continue;
+      __fpurge(file_);
+      clearerr(file_);
+      // Cutting a block copies it, so this waits for the ballast to return what it has just taken of a quota.
+      for (int attempt = 1; ftruncate(fd, record_start_) != 0; attempt++)
+        if (errno != error || attempt == 100 || usleep(20000) != 0) return false;
+      if (fseeko(file_, record_start_, SEEK_SET) != 0 || fdatasync(fd) != 0) return false;
+      written_ = reserved_ = record_start_;
+      *failure = IOError(filename_ + ": " ${unwritten}, error);
+      return true;
+    }
+    return false;
+  }
+
   virtual Status Reserve(size_t bytes) {
+    record_start_ = written_;
     if (written_ + bytes <= reserved_) return Status::OK();
     const int fd = fileno(file_);
     bytes += 32768;
@@ -52,7 +78,13 @@ export const fullDiskChanges = [
     'Status Writer::AddRecord(const Slice& slice) {\n',
     `  Status reserved = dest_->Reserve(slice.size() + (slice.size() / (kBlockSize - kHeaderSize) + 3) * kHeaderSize);
   if (!reserved.ok()) return reserved;
+  const int first_offset = block_offset_;
 `,
+  ),
+  after(
+    `${leveldb}/db/log_writer.cc`,
+    '  } while (s.ok() && left > 0);\n',
+    '  if (!s.ok() && dest_->Withdraw(&s)) block_offset_ = first_offset;\n',
   ),
   // A batch that was not written can be written again, and leaves no gap in the sequence numbers.
   before('binding.cc', '    delete batch_;\n    batch_ = new', '    if (!status.ok()) return status;\n'),

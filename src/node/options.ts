@@ -129,7 +129,7 @@ export interface DataOptions {
    * same value: one does the work, and another takes over when it dies. Default: no archive.
    *
    * @example
-   * await using store = await openLocal({ location: './data', archive: { to: './archive' } })
+   * await using store = await openLocal({ location: './data', archive: { to: './backups' } })
    */
   readonly archive?: ArchiveOptions | undefined
   /**

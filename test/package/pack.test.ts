@@ -33,7 +33,6 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   exports: Record<string, string | Record<string, string>>
   types: string
   dependencies: Record<string, string>
-  devDependencies: Record<string, string>
   peerDependencies: Record<string, string>
 }
 /** The other package managers and Wine are left to the release check. */

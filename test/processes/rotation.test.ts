@@ -141,7 +141,7 @@ describe('a cluster of quorate serve under load', () => {
     await roll(files(both, { ...entry, readOnly: true }))
     await expectCode(shop.kv.put('shop/tea', 'forbidden'), 'NOT_ALLOWED')
 
-    await roll(() => ({ SECRET_FILE: '' }), 'keeping the previous credentials')
+    await roll(files('', { ...entry, readOnly: true }), 'keeping the previous credentials')
     await expectCode(connect(tcp()), 'UNAUTHENTICATED')
     expect(await shop.kv.get('shop/tea')).to.include({ version: 1 })
 

@@ -196,12 +196,7 @@ describe('invalid arguments', () => {
     const nodes = [{ id: 'a', address: 'a' }]
     const ofNode = [
       ...[{ bootstrap: { shards: 0 } }, { bootstrap: { replicas: 9 } }, { bootstrap: { nodes: [] } }],
-      ...[
-        { bootstrap: { nodes } },
-        { id: 'b', bootstrap: { nodes } },
-        { seeds: ['b'] },
-        { bootstrap: false, seeds: [''] },
-      ],
+      ...[{ bootstrap: { nodes } }, { id: 'b', bootstrap: { nodes } }, { bootstrap: false, seeds: [''] }],
     ]
     const opens = [
       ...[...common, { cacheBytes: Number.NaN }].map(

@@ -55,7 +55,8 @@ function run(directory: string, program: string, openFiles = 1024) {
     const flush = () => database.compact({ gte: Buffer.alloc(0), lt: Buffer.alloc(0) })
     ${program}
     await database.close()`
-  const script = `ulimit -n ${openFiles}; LD_PRELOAD=./tracer.so "$0" --input-type=module --eval "$1" 2>calls`
+  // The compile cache of Node.js renames files when the process ends.
+  const script = `ulimit -n ${openFiles}; unset NODE_COMPILE_CACHE; LD_PRELOAD=./tracer.so "$0" --input-type=module --eval "$1" 2>calls`
   const output = execFileSync('sh', ['-c', script, process.execPath, source], { cwd: directory, encoding: 'utf8' })
   return { output: output.trim(), calls: readFileSync(join(directory, 'calls'), 'utf8') }
 }

@@ -1,4 +1,5 @@
 /** Tests that quorate's build of LevelDB continues after a full disk (native/full-disk.mjs). */
+import { execFileSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -9,6 +10,7 @@ import { SimulatedRuntime } from '../../../../src/testing/simulated-runtime.js'
 import { SmallDisk } from '../../../processes/support/small-disk.js'
 import { forkChild, killChild, nextMessage, sendTo } from '../../../support/child.js'
 import { failureOf } from '../../../support/conditions.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { requireOwnBuild } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
 import { Reaper } from '../../../support/reaper.js'
@@ -34,8 +36,21 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
   }
 
   it('matches a model through compactions, checkpoints, reopening and SIGKILL', async function () {
-    this.timeout(120_000)
-    const { location } = await mount(this, 32 << 20)
+    await matchModel(this, process.env)
+  })
+
+  it('matches it even if allocated blocks are refused, as on a copy-on-write file system', function () {
+    return withTempDirectory(async (directory) => {
+      const library = join(directory, 'no-allocation.so')
+      const input = 'int fallocate64(int file, int mode, long offset, long bytes) { return 0; }'
+      execFileSync('cc', ['-shared', '-fPIC', '-o', library, '-xc', '-'], { input })
+      await matchModel(this, { ...process.env, LD_PRELOAD: library })
+    })
+  })
+
+  async function matchModel(context: Mocha.Context, env: NodeJS.ProcessEnv): Promise<void> {
+    context.timeout(120_000)
+    const { location } = await mount(context, 32 << 20)
     const seed = newSeed()
     const random = new SimulatedRuntime({ seed })
     const filler = join(location, 'filler')
@@ -43,7 +58,7 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
     const program = new URL('../../support/full-disk-writer.js', import.meta.url)
     let [acknowledged, refusals] = [0, 0]
     for (let runs = sized(3, 6); runs > 0; runs--) {
-      const child = forkChild(program, [location, `${seed}`, `${acknowledged}`], { reaper })
+      const child = forkChild(program, [location, `${seed}`, `${acknowledged}`], { reaper, env })
       try {
         for (let step = 0; step < 250; step++) {
           const { count, isFull } = await nextMessage<{ count: number; isFull: boolean }>(child)
@@ -66,7 +81,7 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
     }
     expect(acknowledged).to.be.above(100)
     expect(refusals).to.be.above(10)
-  })
+  }
 
   it('says that a corrupt log file remains if its replacement does not fit', async function () {
     const disk = await mount(this, 8 << 20)
