@@ -305,6 +305,6 @@ const savedClocks = ({ machine }: TimedReplica): SavedClocks => machine.clocks?.
 function refusal(location: string, closedAtMs: number, nowMs: number): RefusedError {
   return new RefusedError(
     'LONG_DOWNTIME',
-    `${location} was last used at ${formatDateMs(closedAtMs)}, and the clock now shows ${formatDateMs(nowMs)}. Keys would expire in these ${Math.floor((nowMs - closedAtMs) / dayMs)} days: correct the clock if it is wrong, or set \`longDowntime\` or QUORATE_LONG_DOWNTIME to "count" to let them expire, or to "ignore" to keep them`,
+    `${location} was last used at ${formatDateMs(closedAtMs)}, and the clock now shows ${formatDateMs(nowMs)}. Keys would expire in these ${Math.floor((nowMs - closedAtMs) / dayMs)} days: correct the clock if it is wrong, or set \`longDowntime\` to "count" to let them expire, or to "ignore" to keep them`,
   )
 }
