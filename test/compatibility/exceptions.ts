@@ -19,4 +19,11 @@ export const exampleExceptions: readonly ExampleException[] = [
     with: 'QUORATE_RESTORE=./seats.backup QUORATE_SEEDS=127.0.0.1:7001',
     upgradeStep: 'start it without the seeds of other nodes',
   },
+  {
+    // The examples find the data of another store in this archive.
+    file: 'src/node/options.ts',
+    replace: "archive: { to: './archive' }",
+    with: "archive: { to: './backups' }",
+    upgradeStep: 'choose another destination',
+  },
 ]
