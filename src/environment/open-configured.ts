@@ -93,8 +93,10 @@ function withArchiveKey(options: StoreOptions, given: StoreOptions): StoreOption
 
 function withAwsVariables(options: StoreOptions, environment: NodeJS.ProcessEnv, role: StoreRole): StoreOptions {
   const { archive, jobStorage } = options
-  const s3 =
-    role !== 'client' && isUrl(archive?.to) && parseS3Url(archive!.to) && withVariables(environment, archive!.s3)
+  const archivesToUrl = role !== 'client' && isUrl(archive?.to)
+  // Another kind of URL must not be reported as a lack of credentials for S3.
+  if (archivesToUrl) parseS3Url(archive!.to)
+  const s3 = archivesToUrl && withVariables(environment, archive!.s3)
   return {
     ...options,
     ...(s3 && { archive: { ...archive!, s3 } }),

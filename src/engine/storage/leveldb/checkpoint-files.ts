@@ -1,7 +1,7 @@
 /**
  * The algorithm that copies an open database, independent of the file system. A database consists of tables, which
- * never change, and log files, which only grow. Compactions replace both with new tables, even while nothing is being
- * written.
+ * never change, and log files, which only grow from one write to the next. Compactions replace both with new tables,
+ * even while nothing is being written.
  *
  * Invariants:
  * 1. The checkpoint contains every file that the database consisted of at one point in time while writes were paused.
@@ -15,8 +15,11 @@ export interface CheckpointDisk {
   listFiles(): Promise<{ readonly tables: Iterable<number>; readonly logs: Iterable<number> }>
   /** Adds a table to the checkpoint. Resolves to false if the table no longer exists. */
   linkTable(table: number): Promise<boolean>
-  /** Copies the new bytes of a log file to the checkpoint. Resolves to false if the file no longer exists. */
-  copyLog(log: number): Promise<boolean>
+  /**
+   * Copies the new bytes of a log file to the checkpoint, up to the size that it has between two writes, because a write
+   * that fails is cut off again (native/full-disk.mjs). Resolves to false if the file no longer exists.
+   */
+  copyLog(log: number, betweenWrites: PauseWrites): Promise<boolean>
   /** Turns the files that `listFiles` last returned into a database. */
   finish(): Promise<void>
 }
@@ -34,7 +37,7 @@ export async function copyDatabaseFiles(disk: CheckpointDisk, pauseWrites: Pause
    * Copies the files that are new. If a compaction deletes a file after `listFiles` returned it, other files have
    * replaced it, and the round is incomplete.
    */
-  const copyNew = async () => {
+  const copyNew = async (betweenWrites: PauseWrites) => {
     const { tables, logs } = await disk.listFiles()
     const linkedBefore = linked.size
     let isComplete = true
@@ -43,12 +46,13 @@ export async function copyDatabaseFiles(disk: CheckpointDisk, pauseWrites: Pause
       if (await disk.linkTable(table)) linked.add(table)
       else isComplete = false
     }
-    for (const log of logs) if (!(await disk.copyLog(log))) isComplete = false
+    for (const log of logs) if (!(await disk.copyLog(log, betweenWrites))) isComplete = false
     return { isComplete, newTables: linked.size - linkedBefore }
   }
-  for (let round = 0; round < maxRounds; round++) if ((await copyNew()).newTables <= maxTablesWhilePaused) break
+  for (let round = 0; round < maxRounds; round++)
+    if ((await copyNew(pauseWrites)).newTables <= maxTablesWhilePaused) break
   await pauseWrites(async () => {
-    for (let round = 0; round < maxRounds; round++) if ((await copyNew()).isComplete) return
+    for (let round = 0; round < maxRounds; round++) if ((await copyNew((run) => run())).isComplete) return
     throw new UnavailableError('The database changed too fast to create a checkpoint; try again later')
   })
   await disk.finish()

@@ -123,7 +123,7 @@ class LevelCheckpointDisk implements CheckpointDisk {
     }
   }
 
-  async copyLog(log: number): Promise<boolean> {
+  async copyLog(log: number, betweenWrites: PauseWrites): Promise<boolean> {
     const name = logName(log)
     let from: FileHandle
     try {
@@ -136,8 +136,10 @@ class LevelCheckpointDisk implements CheckpointDisk {
       const to = await open(join(this.#to, name), 'a')
       try {
         let copiedBytes = this.#copiedLogBytes.get(log) ?? 0
+        const { size } = await betweenWrites(() => from.stat())
         for (;;) {
-          const { bytesRead } = await from.read(this.#buffer, 0, logChunkBytes, copiedBytes)
+          const length = Math.min(logChunkBytes, Math.max(0, size - copiedBytes))
+          const { bytesRead } = await from.read(this.#buffer, 0, length, copiedBytes)
           if (bytesRead === 0) break
           await to.appendFile(this.#buffer.subarray(0, bytesRead))
           copiedBytes += bytesRead

@@ -76,6 +76,7 @@ export class Manifest implements ManifestContent {
       before = this.position
       this.read(await readChunk(file, before, chunkBytes))
     }
+    this.#records.rewind()
     if (this.nextNumber === 0) throw new CorruptionError('MANIFEST is truncated')
   }
 

@@ -19,6 +19,8 @@ export class LevelRecordReader {
   position = 0
   /** The fragments of the current record. Empty between records. */
   #fragments: Uint8Array[] = []
+  /** The position after the last complete record. */
+  #recordEnd = 0
 
   /** Adds a fragment, and returns the record if the fragment completes one. */
   #add(type: number, fragment: Uint8Array): Uint8Array | undefined {
@@ -40,8 +42,16 @@ export class LevelRecordReader {
   *read(bytes: Buffer): Generator<Uint8Array> {
     for (const [type, fragment] of this.readFragments(bytes)) {
       const record = this.#add(type, fragment)
-      if (record !== undefined) yield record
+      if (record === undefined) continue
+      this.#recordEnd = this.position
+      yield record
     }
+  }
+
+  /** Forgets what `read` has seen of an incomplete record, which a full disk can make the writer replace. */
+  rewind(): void {
+    this.position = this.#recordEnd
+    this.#fragments = []
   }
 
   /** Like `read`, but yields the verified fragments without joining them. */

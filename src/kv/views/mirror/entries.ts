@@ -14,9 +14,6 @@ import type { ViewFormat } from '../format.js'
 import type { UnreadableOptions } from '../types.js'
 
 const entryOverheadBytes = 100
-
-/** V8 stores a signed 32-bit integer in the entry itself, and a larger one in an object of its own. */
-const checksumOf = ({ value }: KeyValue): number => crc32(value) | 0
 /** A codec may return a value with a cycle. */
 const maxDepth = 100
 /** Begins the name of a key that is not text, whose decoded form other keys may share. No decoded text begins with it. */
@@ -140,3 +137,6 @@ function frozenCopy(value: unknown, depth: number): unknown {
   }
   return Object.freeze(copy)
 }
+
+/** V8 stores a signed 32-bit integer in the entry itself, and a larger one in an object of its own. */
+const checksumOf = ({ value }: KeyValue): number => crc32(value) | 0

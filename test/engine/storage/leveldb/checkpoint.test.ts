@@ -1,6 +1,6 @@
 /** Tests checkpoints of a real LevelDB that are created during writes and compactions. */
 import { readFileSync } from 'node:fs'
-import { mkdir, readdir, writeFile } from 'node:fs/promises'
+import { appendFile, mkdir, open, readdir, stat, truncate, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClassicLevel } from 'classic-level'
@@ -10,6 +10,8 @@ import {
   createCheckpoint,
   removeCheckpoint,
 } from '../../../../src/engine/storage/leveldb/checkpoint.js'
+import { Manifest } from '../../../../src/engine/storage/leveldb/manifest.js'
+import { writeRecords } from '../../../../src/engine/storage/leveldb/record-format.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
@@ -198,5 +200,33 @@ describe('checkpoints', () => {
         CorruptionError,
       )
       expect(await readdir(directory)).to.deep.equal(['live'])
+    }))
+})
+
+describe('a record that is cut off again during a checkpoint', () => {
+  it('is not copied from a log file', () =>
+    withTempDirectory(async (directory) => {
+      const [from, to] = [join(directory, 'from'), join(directory, 'to')]
+      const level = await openAt(from)
+      await level.put('key', Buffer.of(0, 0, 0, 7)).finally(() => level.close())
+      const log = join(from, '000003.log')
+      const { size } = await stat(log)
+      await appendFile(log, 'the start of a write')
+      await createCheckpoint({ from, to, pauseWrites: (run) => truncate(log, size).then(run) })
+      const copy = await openAt(to)
+      expect([...(await read(copy).finally(() => copy.close()))]).to.deep.equal([['key', 7]])
+    }))
+
+  it('is forgotten by the reader of MANIFEST', () =>
+    withTempDirectory(async (directory) => {
+      const path = join(directory, 'MANIFEST')
+      const nextNumber = (number: number) => Uint8Array.of(3, number)
+      await writeFile(path, [...writeRecords([nextNumber(5), Buffer.alloc(40_000)])].slice(0, -1))
+      await using file = await open(path)
+      const manifest = new Manifest()
+      await manifest.readFrom(file)
+      await writeFile(path, writeRecords([nextNumber(5), nextNumber(9)]))
+      await manifest.readFrom(file)
+      expect(manifest.nextNumber).to.equal(9)
     }))
 })
