@@ -28,7 +28,7 @@ import type { NodeAddresses } from './node-addresses.js'
 import type { BundleStamps } from './old-copies/stamps.js'
 import { RaftMessenger } from './raft-messenger.js'
 import type { Replica, ReplicaHost } from './replica.js'
-import type { SpaceKeeper } from './storage/directory/space-keeper.js'
+import { lastBytes, type SpaceKeeper } from './storage/directory/space-keeper.js'
 import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {
@@ -53,8 +53,6 @@ export interface HostOptions {
 const applySliceMs = 4
 /** The interval at which the logs are fitted to the free space and to their states. */
 const trimIntervalMs = 1000
-/** A leader without disk space keeps at most this much in memory that its followers have stored. */
-const maxUnwrittenBytes = 16 * 1024 * 1024
 
 /** A replica with its held messages and the status that was last reported for it. */
 interface HostedReplica {
@@ -86,6 +84,8 @@ export class Host implements ReplicaHost {
   readonly #activity = new LogActivity()
   #cancelTrim: Cancel | undefined
   #dirty: HostedReplica[] = []
+  /** The size of the proposals that no cycle has drained yet. */
+  #proposedBytes = 0
   #writing: Promise<void> | null = null
   #cycleScheduled = false
   #stopped = false
@@ -162,18 +162,36 @@ export class Host implements ReplicaHost {
     )
   }
 
-  /** Whether a node's disk is too full to count on it in an election, so that this one should go on leading. */
+  /**
+   * Whether a node's disk is too full to count on it in an election, so that this one should go on leading. Once this
+   * one refuses proposals, any node that can still write is the better leader.
+   */
   isTooFull(node: NodeId): boolean {
-    return this.freeBytesOn(node) < (this.#space?.floorBytes ?? 0) && this.#nextWrite.bytes < maxUnwrittenBytes
+    return this.freeBytesOn(node) < (this.#isBacklogged ? lastBytes : (this.#space?.floorBytes ?? 0))
+  }
+
+  get #isBacklogged(): boolean {
+    return this.#gate?.isBacklogged(this.#nextWrite.bytes + this.#proposedBytes) ?? false
+  }
+
+  admitProposal({ group, term }: Replica, bytes: number): boolean {
+    if (this.#isBacklogged && !this.#fitsTerm(group, term, this.#proposedBytes + bytes)) return false
+    this.#proposedBytes += bytes
+    return true
+  }
+
+  #fitsTerm(group: number, term: number, bytes: number): boolean {
+    return this.#gate!.fitsTerm(group, term, this.#nextWrite.bytesOf(group) + bytes)
   }
 
   get isSpaceLow(): boolean {
     return this.#space?.volume.isBelowReserve ?? false
   }
 
-  /** It visits every group, so it counts nothing while the reserve covers it (invariant 4). */
+  /** It visits every group, so it counts nothing while flushes keep up and the reserve covers them (invariant 4). */
   get #unflushedBytes(): number {
-    return this.isSpaceLow ? this.replicas.reduce((sum, replica) => sum + replica.unflushedBytes, 0) : 0
+    if (!this.isSpaceLow && !this.#space!.hasWaitingWrites) return 0
+    return this.replicas.reduce((sum, replica) => sum + replica.unflushedBytes, 0)
   }
 
   get freeBytesPerGroup(): number {
@@ -222,7 +240,7 @@ export class Host implements ReplicaHost {
 
   #hasRoomFor(group: number, { term, entries }: AppendRequest): boolean {
     if (this.#gate === undefined || this.#gate.accepts(this.#nextWrite.bytes)) return true
-    return this.#gate.fitsTerm(group, term, this.#nextWrite.bytesOf(group) + bytesOf(entries))
+    return this.#fitsTerm(group, term, bytesOf(entries))
   }
 
   /**
@@ -280,6 +298,7 @@ export class Host implements ReplicaHost {
     if (this.#stopped) return
     const dirty = this.#dirty
     this.#dirty = []
+    this.#proposedBytes = 0
     for (const hosted of dirty) {
       hosted.dirty = false
       if (!hosted.replica.stopped) this.#guard(hosted.replica, () => this.#drain(hosted))

@@ -8,6 +8,8 @@
  * 2. The entries that wait in memory stay a small share of the free space. The leader sends dropped ones again.
  * 3. Each group also has a little allowance in each term, so that the waiting entries of other groups cannot keep it
  *    from electing a leader, which reads need.
+ * 4. A leader gets no further ahead of its own disk than a share of the free space, although its followers could commit
+ *    without it. What waits is written in one piece, and flushed in one piece, so too much of it would never fit.
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel } from '../base/runtime.js'
@@ -15,6 +17,8 @@ import { type SpaceKeeper, spacePollMs } from './storage/directory/space-keeper.
 
 const allowanceBytes = 128 * 1024
 const termAllowanceBytes = 4096
+/** A leader may be this far ahead of a full disk, so that its followers can use up their allowance. */
+const minLeadBytes = 2 * allowanceBytes
 
 export class LogGate {
   /** Whether the last write that was offered did not fit. */
@@ -40,6 +44,12 @@ export class LogGate {
   /** Whether to take further entries from a leader, while `waitingBytes` wait to be written. */
   accepts(waitingBytes: number): boolean {
     return !this.#isPolling && this.#space.hasRoom(16 * waitingBytes)
+  }
+
+  /** Whether this node's leaders must take no further proposals, while `waitingBytes` wait to be written. */
+  isBacklogged(waitingBytes: number): boolean {
+    if (waitingBytes < minLeadBytes) return false
+    return this.isRefusing || this.#space.hasWaitingWrites || !this.#space.hasRoom(8 * waitingBytes)
   }
 
   /** Whether entries of this size may be written now, while the logs hold `unflushedBytes` for the states. */

@@ -193,7 +193,9 @@ class ReplicaStateOwner implements StateOwner {
   }
 
   onFlushed(): void {
-    if (this.replica !== null) this.#host.considerCompaction(this.replica)
+    if (this.replica === null) return
+    this.#host.considerCompaction(this.replica)
+    this.#host.wake(this.replica)
   }
 
   onCorruption(error: CorruptionError): void {

@@ -60,6 +60,8 @@ export interface ReplicaHost {
   readonly isSpaceLow: boolean
   /** Whether writes wait for disk space. */
   readonly awaitsSpace: boolean
+  /** Returns whether the disk lets a leader append an entry of this size, and counts the entry if so. */
+  admitProposal(replica: Replica, bytes: number): boolean
   /** Schedules a cycle, because the replica's core has output to drain. */
   wake(replica: Replica): void
   /** Stops the replica permanently and reports the error. */
@@ -231,10 +233,13 @@ export class Replica implements TimedReplica {
   /** Proposes one log entry. */
   propose(data: Uint8Array, reply: WriteReply): void {
     if (!this.isServing) return reply(null, 'stopped')
+    const { host, runtime } = this.#options
+    // Like the core's refusals, this one comes in a later tick, so that a caller that retries at once cannot spin.
+    if (this.isLeader && !host.admitProposal(this, data.length)) return runtime.defer(() => reply(null, 'overloaded'))
     const id = this.#pending.addWrite(reply)
     if (this.#runTerm !== this.core.term) this.#beginRun()
     this.#step({ type: 'propose', id, data })
-    this.#options.host.wake(this)
+    host.wake(this)
   }
 
   /** No entry is smaller than this one, so a core that refuses it also refuses the proposal that follows. */
@@ -388,6 +393,8 @@ export class Replica implements TimedReplica {
         // The host calls `apply` again after its next log write. Reads must not wait for one that has no space.
         if (this.#store.awaitsLog && !this.#options.host.awaitsSpace) return
         if (this.#store.congested) return this.#continueAfter(this.#store.relieved())
+        // No read waits for a follower, whose next flush would grow by its whole backlog. The host resumes it.
+        if (this.#store.isOverLimit && !this.isLeader) return
         const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable, applyReadBytes)
         if (entries.length === 0) return this.#continueAfter(this.#applyFromLog())
         for (const entry of entries) this.#applyEntry(entry)

@@ -7,19 +7,30 @@ import { EntryKind, type Output } from '../../src/raft/types.js'
 const nothing = { fetch: [], accepted: [], reads: [], configured: [], transferred: [], rejected: [], install: null }
 
 describe('Replica', () => {
-  for (const awaitsSpace of [false, true])
-    it(`applies ${awaitsSpace ? 'entries' : 'nothing'} while its flush awaits a log ${awaitsSpace ? 'without' : 'with'} space`, () => {
-      const entries = (index: number) => [{ kind: EntryKind.noop, index, term: 1 }]
-      const core = { role: 'leader', commitIndex: 6, step() {}, entries }
-      const advance = (index: number) => Object.assign(store, { appliedIndex: index })
-      const store: object = { appliedIndex: 5, awaitsLog: true, flushIfDue() {}, advance }
-      const machine = { watches: { wake() {} }, moves: { wake() {} }, locks: { wake() {} } }
-      const host = { awaitsSpace, fail: (_: unknown, error: unknown) => expect.fail(`${error}`) }
-      const rest = { group: 1, runtime: systemRuntime, repairs: { states: new Map() }, host }
-      const replica = new Replica({ ...rest, core, store, machine } as unknown as ReplicaOptions)
-      replica.apply(Number.POSITIVE_INFINITY)
-      expect(replica.appliedIndex).to.equal(awaitsSpace ? 6 : 5)
-    })
+  /** Returns whether a replica applies a committed entry. */
+  function applies(role: string, state: object, awaitsSpace: boolean): boolean {
+    const entries = (index: number) => [{ kind: EntryKind.noop, index, term: 1 }]
+    const core = { role, commitIndex: 6, step() {}, entries }
+    const advance = (index: number) => Object.assign(store, { appliedIndex: index })
+    const store: object = { appliedIndex: 5, ...state, flushIfDue() {}, advance }
+    const machine = { watches: { wake() {} }, moves: { wake() {} }, locks: { wake() {} } }
+    const host = { awaitsSpace, fail: (_: unknown, error: unknown) => expect.fail(`${error}`) }
+    const rest = { group: 1, runtime: systemRuntime, repairs: { states: new Map() }, host }
+    const replica = new Replica({ ...rest, core, store, machine } as unknown as ReplicaOptions)
+    replica.apply(Number.POSITIVE_INFINITY)
+    return replica.appliedIndex === 6
+  }
+
+  it('applies entries while its flush awaits the log only if the log has no space', () => {
+    expect(applies('leader', { awaitsLog: true }, false)).to.equal(false)
+    expect(applies('leader', { awaitsLog: true }, true)).to.equal(true)
+  })
+
+  it('exceeds the limit of unflushed changes behind a flush without space only as the leader', () => {
+    expect(applies('leader', { isOverLimit: true }, true)).to.equal(true)
+    expect(applies('follower', { isOverLimit: true }, true)).to.equal(false)
+    expect(applies('follower', { isOverLimit: false }, true)).to.equal(true)
+  })
 
   it('serves each read as soon as its index is applied, even if reads are confirmed out of order', () => {
     const core = {

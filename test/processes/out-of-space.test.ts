@@ -129,6 +129,10 @@ describe('a store that is out of space', function () {
     expect(member.failures).to.deep.equal([])
   }
 
+  async function transferAll(client: Node, leader: string): Promise<void> {
+    for (const { group } of client.cluster.groups()) await client.cluster.transfer(group, leader)
+  }
+
   for (const size of [60, 'ext4'] as const) {
     const title = `waits as one member of three whose disk is filled under load, and catches up: ${size}`
     it(thorough(title, size !== 'ext4'), async function () {
@@ -169,6 +173,18 @@ describe('a store that is out of space', function () {
       expect(member!.failures).to.deep.equal([])
     })
   }
+
+  it('catches up as a leader whose followers have stored more than its whole disk could take at once', async function () {
+    requireOwnBuild(this)
+    const { disks, members, kv, client } = await startCluster(this, ['ext4', 1000, 1000])
+    await transferAll(client, 'n0')
+    fill(disks[0]!)
+    const value = randomBytes(256 * 1024)
+    await Promise.all(Array.from({ length: 80 }, (_, at) => kv.put(`{burst}/${at % 4}`, value)))
+    await untilFull(members[0]!)
+    rmSync(fillerOf(disks[0]!))
+    await untilCaughtUp(members[0]!, members[1]!)
+  })
 
   it('says how much to free if a member has no ballast, and that is enough', async function () {
     const {
@@ -231,7 +247,7 @@ describe('a store that is out of space', function () {
       // What remains must fit beside the member's old state.
       for (const prefix of ['kept/', 'through/', 'data/']) await clear(kv, prefix)
       await untilCaughtUp(small, members[1]!)
-      for (const { group } of client.cluster.groups()) await client.cluster.transfer(group, 'n0')
+      await transferAll(client, 'n0')
       const watch = kv.watch({ prefix: 'watched/' })
       await watch.ready
       await kv.put('watched/key', 'value')

@@ -12,7 +12,7 @@
  *    only its followers have stored, and a node whose log ends before its state could not restart.
  * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
  *    Only a flush that waits for disk space is overtaken by an install, which frees space, and is then withdrawn.
- *    Such a flush causes no backpressure, because reads would wait for the entries that are not applied.
+ *    Such a flush causes no backpressure on a leader, because reads would wait for the entries that are not applied.
  * 6. A Raft snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only
  *    if it is ahead of the state. The state never moves backwards, except to repair it.
  */
@@ -149,7 +149,12 @@ export class StateStore {
    * Raft snapshot is being installed.
    */
   get congested(): boolean {
-    return this.#installing !== null || (this.#progress !== null && this.#unflushedBytes > 2 * this.#options.flushBytes)
+    return this.#installing !== null || (this.#progress !== null && this.isOverLimit)
+  }
+
+  /** Whether the changes behind the flush in flight exceed their limit, even if that flush waits for disk space. */
+  get isOverLimit(): boolean {
+    return this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes
   }
 
   /** Resolves when `congested` may have ended. */

@@ -172,6 +172,7 @@ describe('a state whose flush waits for space', () => {
       await runtime.advance(1000)
       await relieved
       expect(store.congested, 'reads would wait for the entries that are not applied').to.equal(false)
+      expect(store.isOverLimit).to.equal(true)
       await store.stage([[Buffer.from(appliedKey, 'latin1'), Buffer.of(0, 0, 0, 0, 0, 0, 0, stagedIndex)]])
       const installed = failureOf(store.install(9, key, () => {}))
       await runtime.advance(1000)
@@ -198,6 +199,16 @@ describe('LogGate', () => {
       true,
       true,
     ])
+  })
+
+  it('lets a leader get ahead of its disk by an eighth of the free space, or by 256 KiB on a full one', () => {
+    const isBacklogged = (freeBytes: number, waitingBytes: number) =>
+      new LogGate(simulate(freeBytes).space, () => {}).isBacklogged(waitingBytes)
+    expect([5 * mebibyte, 5 * mebibyte + 1].map((bytes) => isBacklogged(40 * mebibyte, bytes))).to.deep.equal([
+      false,
+      true,
+    ])
+    expect([256 * 1024 - 1, 256 * 1024].map((bytes) => isBacklogged(0, bytes))).to.deep.equal([false, true])
   })
 
   it('admits a small allowance on a full disk, and then takes no entries until there is space', async () => {
