@@ -170,7 +170,7 @@ export class ReplicaLoader {
 }
 
 /** Connects a state store to its replica. The store is created first, and flushes nothing until the replica exists. */
-class ReplicaStateOwner implements StateOwner {
+export class ReplicaStateOwner implements StateOwner {
   readonly #host: Host
   readonly #onFailure: (error: unknown) => void
   replica: Replica | null = null
