@@ -7,6 +7,7 @@
  * 2. An error quotes neither a file nor its path, because a secret may have been put in the place of either.
  */
 import { readFile, stat } from 'node:fs/promises'
+import { isAbsolute } from 'node:path'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import type { TcpClient, TcpSecurity } from '../transport/tcp/credentials.js'
 import { certificateFiles } from './setting-table.js'
@@ -35,6 +36,13 @@ export class CredentialFiles {
     const missing = certificateFiles.filter((name) => !this.#paths.has(name))
     if (missing.length > 0 && missing.length < certificateFiles.length)
       throw new InvalidArgumentError(`${missing[0]} is not set: TLS needs all of ${certificateFiles.join(', ')}`)
+  }
+
+  /** Rejects with InvalidArgumentError if QUORATE_SECRET names a file, because anybody could guess that path. */
+  async checkSecret(): Promise<void> {
+    const secret = this.#secret ?? ''
+    if ((isAbsolute(secret) || secret.startsWith('.')) && (await stat(secret).catch(() => undefined)))
+      throw new InvalidArgumentError(`QUORATE_SECRET is the path of a file: set ${secretFile} to that path instead`)
   }
 
   /** Reads every file by its path, and so follows symbolic links that have been replaced. */

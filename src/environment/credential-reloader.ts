@@ -50,6 +50,7 @@ export class CredentialReloader {
   /** Reads the credentials for the first time. Rejects with InvalidArgumentError. */
   static async load(options: ReloaderOptions): Promise<CredentialReloader> {
     const files = new CredentialFiles(options.environment, options.role)
+    await files.checkSecret()
     return new CredentialReloader(options, files, await files.read())
   }
 

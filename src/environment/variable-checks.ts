@@ -14,11 +14,7 @@ import { knownVariables, mayBeEmpty, pathVariables } from './setting-table.js'
 /** Throws InvalidArgumentError if a variable is empty, unexpanded or misspelled. */
 export function checkVariables(environment: NodeJS.ProcessEnv): void {
   for (const [name, value = ''] of Object.entries(environment)) {
-    // Node.js keeps the mark of a file that was saved as "UTF-8 with BOM" in the name of its first variable.
-    if (/^\uFEFF(?:QUORATE_|AWS_|NODE_ENV$)/.test(name))
-      throw new InvalidArgumentError(
-        `The name of ${name.slice(1)} begins with a byte order mark: save the environment file as UTF-8 without one`,
-      )
+    checkName(name)
     if (!knownVariables.includes(name)) {
       // `quorate lock` describes its lock to its program, which may run other commands.
       if (!describesService(name, value) && !name.startsWith('QUORATE_LOCK_')) checkUnknown(name, environment)
@@ -26,6 +22,21 @@ export function checkVariables(environment: NodeJS.ProcessEnv): void {
       throw new InvalidArgumentError(`${name} is empty: give it a value, or remove the variable`)
     else checkExpanded(name, name, value)
   }
+}
+
+/** Node.js takes all that precedes the `=` in an environment file for the name, so the setting would be ignored. */
+function checkName(name: string): void {
+  // The mark of UTF-16 is not valid UTF-8, and the rest of such a file is lost at its first zero byte.
+  if (name.startsWith('\uFFFD\uFFFD'))
+    throw new InvalidArgumentError('An environment file is in UTF-16, which Node.js cannot read: save it as UTF-8')
+  // A name such as `billing.AWS_REGION` is the application's own.
+  const [, before, meant] = /^(.*[^\w.-])(QUORATE_\w+|AWS_\w+|NODE_ENV)\W*$/s.exec(name) ?? []
+  if (before === undefined) return
+  throw new InvalidArgumentError(
+    before.startsWith('\uFEFF')
+      ? `The name of ${meant} begins with a byte order mark: save the environment file as UTF-8 without one`
+      : `The name of ${meant} has other text before it: write each line of the environment file as NAME=value`,
+  )
 }
 
 /** Checks the value of a variable, or of its flag. `label` names the one that was used. */

@@ -1,4 +1,5 @@
 /** Tests that `open` and the commands honour each setting or refuse it, before they create anything. */
+import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { createWriteStream, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -101,6 +102,38 @@ describe('a setting', () => {
       const env = { QUORATE_ROLE: 'client', QUORATE_SECRET: reference }
       await expectRefusal(open({ env }), /QUORATE_SECRET has a variable that was not expanded/)
     }
+  })
+
+  it('is refused as a secret if it is the path of a file, but not if it only begins with a slash', async () => {
+    const name = 'the-secret-of-the-cluster-in-production.txt'
+    writeFileSync(name, secret)
+    const [address] = await freeAddresses(1)
+    const envOf = (value: string) => ({ QUORATE_BOOTSTRAP: `a=${address}`, QUORATE_SECRET: value })
+    for (const path of [join(directory, name), `./${name}`]) {
+      const error = await failureOf(open({ env: envOf(path) }))
+      expect(error).to.be.instanceOf(InvalidArgumentError)
+      expect(`${error}`).to.include('set QUORATE_SECRET_FILE').and.not.include(name)
+    }
+    expect(readdirSync(directory)).to.deep.equal([name])
+    await using store = await open({ env: envOf(`/${secret}`) })
+    expect(await store.kv.put('key', 'value')).to.include({ version: 1 })
+  })
+
+  it('is refused if Node.js has misread its line of an environment file', () => {
+    const namesIn = (content: string | Buffer) => {
+      writeFileSync('settings', content)
+      const program = ['--env-file=settings', '--print', 'JSON.stringify(process.env)']
+      return JSON.parse(execFileSync(process.execPath, program, { env: {}, encoding: 'utf8' }))
+    }
+    const lines = ['set QUORATE_ARCHIVE', 'ENV NODE_ENV', '  - AWS_REGION', '$env:QUORATE_ID', '"QUORATE_DATA"']
+    const misread = Object.keys(namesIn(lines.map((line) => `${line}=a\n`).join('')))
+    expect(misread).to.have.length(lines.length)
+    for (const name of misread) expect(() => checkVariables({ [name]: 'a' }), name).to.throw('has other text before it')
+    const wide = Buffer.from('\uFEFFQUORATE_ARCHIVE=a\r\n', 'utf16le')
+    expect(() => checkVariables(namesIn(wide))).to.throw('in UTF-16')
+    const clean = namesIn('export QUORATE_ARCHIVE=a\n# QUORATE_ID=b\nMY_AWS_ID=c\nmy.AWS_ID=c\nset OTHER=d\n')
+    expect(clean).to.include({ QUORATE_ARCHIVE: 'a' })
+    expect(() => checkVariables(clean)).not.to.throw()
   })
 
   it('is refused if an environment file has garbled it', async () => {
