@@ -111,7 +111,7 @@ class LeaderCall {
     for (let sent = 0; this.#result === undefined; sent++) {
       signal.throwIfAborted()
       if (this.#remainingMs <= 0) {
-        const message = `No leader of group ${group} was reached directly within ${timeoutMs} ms`
+        const message = `No leader of group ${group} was reached directly within ${timeoutMs} ms, or it could not complete the request, as on a full or stalled disk: see the cluster's status`
         throw new UnavailableError(message, 'TIMEOUT', { cause })
       }
       const isKnownLeader = sent === 0 && this.#lastLeaders.has(group)

@@ -8,6 +8,7 @@ import { MemoryNetwork } from '../../src/transport/memory.js'
 import { TestCluster } from '../support/cluster.js'
 import { withTempDirectory } from '../support/directories.js'
 import { quickTimers } from '../support/timers.js'
+import { withWarnings } from '../support/warnings.js'
 
 const replaced = 'reverted to an older copy'
 const flagsOf = ({ kv }: { readonly kv: Store }) => kv.view('{flags}/', 'text')
@@ -148,6 +149,23 @@ describe('a cluster', () => {
       expectReplaced(await watching)
       expectReplaced(await take(flags.watch({ cursor }), 1))
     })
+
+  it('that is reverted twice does not make a mirror warn that it is too slow', () =>
+    withWarnings('QUORATE_FALLING_BEHIND', async (warnings) => {
+      cluster = await TestCluster.open(1, { network: new MemoryNetwork(), node })
+      await using client = await cluster.openClient()
+      const flags = flagsOf(client)
+      const mirror = await flags.mirror({ maxStaleMs: Number.POSITIVE_INFINITY })
+      for (const value of ['first', 'second']) {
+        await restart((directory) => replaceDirectory(directory, `${directory}.copy`))
+        await flags.put('checkout', value)
+        await mirror.sync()
+        await restart((directory) => replaceDirectory(`${directory}.copy`, directory))
+        await mirror.sync()
+        expect(mirror.size).to.equal(0)
+      }
+      expect(warnings).to.deep.equal([])
+    }))
 
   it("that is reverted shows an election's observer the new holder of a token that it has issued before", async () => {
     const network = new MemoryNetwork()

@@ -6,6 +6,9 @@ import { warnOnce } from '../../base/warn-once.js'
 /** A copy that has followed its range for this long after a load has caught up. */
 const caughtUpMs = 10 * 60_000
 
+/** The errors that report a reverted store. They say nothing about the speed of the copy. */
+export const revertErrors = new WeakSet<CompactedError>()
+
 export class Reloads {
   readonly #runtime: Runtime
   readonly #subject: string
@@ -24,6 +27,7 @@ export class Reloads {
   /** One such error may come from an old cursor or an outage, so only the second in a row causes the warning. */
   onFailure(error: unknown): void {
     if (!(error instanceof CompactedError || (error instanceof QuorateError && error.code === 'SNAPSHOT_LOST'))) return
+    if (error instanceof CompactedError && revertErrors.has(error)) return
     const hadCaughtUp = this.#loadedAtMs !== null && this.#runtime.nowMs() - this.#loadedAtMs > caughtUpMs
     if (this.#hasFallenBehind && !hadCaughtUp)
       warnOnce(

@@ -21,6 +21,7 @@ import { noRun } from '../../kv/codec/run-entry.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
 import { textRangeOf } from '../../kv/footprint.js'
 import type { DecodingWatch, WatchChange, WatchDecoder, WatchEvent, WatchOptions } from '../../kv/kv.js'
+import { revertErrors } from '../../kv/views/reloads.js'
 import { listenForAbort } from './operations.js'
 import { type Cursor, checkCovers, checkIssuer, decodeCursor, encodeCursor, positionsOf } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
@@ -430,10 +431,12 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     for (const { shard, after, run = noRun } of missed) positions.set(shard, { revision: after, run })
     // In another history, the skipped revisions are other writes.
     const skipped = this.#start?.skipped.filter(([shard]) => !missed.some((each) => each.shard === shard))
-    return new CompactedError(
+    const error = new CompactedError(
       `${cause}: read the current values, then start a new watch`,
       this.#encode(positions, skipped),
     )
+    if (isReplaced) revertErrors.add(error)
+    return error
   }
 
   end(): void {

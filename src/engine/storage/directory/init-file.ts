@@ -22,6 +22,6 @@ export const initAdvice = (location: string): string =>
 export function lacksInitError(location: string): RefusedError {
   return new RefusedError(
     'NO_DATA',
-    `${location} holds no data, and with NODE_ENV=production a sole initial member does not create a cluster by itself. If the node had data, mount its volume, or pass \`seeds\` to copy the data from the other members. To create a new cluster, also from a backup, ${initAdvice(location)}`,
+    `${location} holds no data, and with NODE_ENV=production a sole initial member does not create a cluster by itself. If the node had data, mount its volume, or pass other members' addresses in \`seeds\` to copy the data from them. To create a new cluster, also from a backup, ${initAdvice(location)}`,
   )
 }

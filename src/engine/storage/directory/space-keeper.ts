@@ -188,11 +188,14 @@ export class SpaceKeeper {
   }
 
   #fullDiskError(bytes: number, cause?: unknown): QuorateError {
-    // A file system may be full although it reports free space, for example when it has no inodes left.
-    const missing = Math.max(0, this.#neededBytes + bytes - this.volume.writableBytes)
+    const missing = this.#neededBytes + bytes - this.volume.writableBytes
+    const remedy =
+      missing > 0
+        ? `free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume or its quota`
+        : 'the file system reports enough free bytes, so check its inodes and quotas, or enlarge the volume'
     return new QuorateError(
       'OPEN_FAILED',
-      `${this.#location} cannot be opened, because its disk has no space left for the files that opening writes: free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume or its quota`,
+      `${this.#location} cannot be opened, because its disk has no space left for the files that opening writes: ${remedy}`,
       false,
       { cause },
     )

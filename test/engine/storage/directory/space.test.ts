@@ -91,6 +91,16 @@ describe('Volume', () => {
   })
 })
 
+describe('the error of opening on a full disk', () => {
+  it('says how much to free, or suspects inodes and quotas if enough is free', async () => {
+    const explain = async (freeBytes: number) => `${await simulate(freeBytes).space.explain(new Error('ENOSPC'))}`
+    expect(await explain(0)).to.include('free 2 MiB')
+    expect(await explain(50 * mebibyte))
+      .to.include('inodes and quotas')
+      .and.not.include('MiB')
+  })
+})
+
 describe('a database on a small volume', () => {
   it('has a smaller write buffer and smaller tables', () => {
     expect(fitOptions(options, 60 * mebibyte)).to.include({ writeBufferBytes: mebibyte, tableBytes: mebibyte })
