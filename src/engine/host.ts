@@ -174,6 +174,7 @@ export class Host implements ReplicaHost {
     return this.#gate?.isBacklogged(this.#nextWrite.bytes + this.#proposedBytes) ?? false
   }
 
+  /** Refuses a proposal while the log is too far behind, unless it fits into the group's allowance for the term. */
   admitProposal({ group, term }: Replica, bytes: number): boolean {
     if (this.#isBacklogged && !this.#fitsTerm(group, term, this.#proposedBytes + bytes)) return false
     this.#proposedBytes += bytes
@@ -190,7 +191,7 @@ export class Host implements ReplicaHost {
 
   /** It visits every group, so it counts nothing while flushes keep up and the reserve covers them (invariant 4). */
   get #unflushedBytes(): number {
-    if (!this.isSpaceLow && !this.#space!.hasWaitingWrites) return 0
+    if (!this.isSpaceLow && !this.#space?.hasWaitingWrites) return 0
     return this.replicas.reduce((sum, replica) => sum + replica.unflushedBytes, 0)
   }
 

@@ -18,7 +18,7 @@ import { type SpaceKeeper, spacePollMs } from './storage/directory/space-keeper.
 const allowanceBytes = 128 * 1024
 const termAllowanceBytes = 4096
 /** A leader may be this far ahead of a full disk, so that its followers can use up their allowance. */
-const minLeadBytes = 2 * allowanceBytes
+const minBacklogBytes = 2 * allowanceBytes
 
 export class LogGate {
   /** Whether the last write that was offered did not fit. */
@@ -48,7 +48,7 @@ export class LogGate {
 
   /** Whether this node's leaders must take no further proposals, while `waitingBytes` wait to be written. */
   isBacklogged(waitingBytes: number): boolean {
-    if (waitingBytes < minLeadBytes) return false
+    if (waitingBytes < minBacklogBytes) return false
     return this.isRefusing || this.#space.hasWaitingWrites || !this.#space.hasRoom(8 * waitingBytes)
   }
 

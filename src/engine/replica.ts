@@ -393,8 +393,9 @@ export class Replica implements TimedReplica {
         // The host calls `apply` again after its next log write. Reads must not wait for one that has no space.
         if (this.#store.awaitsLog && !this.#options.host.awaitsSpace) return
         if (this.#store.congested) return this.#continueAfter(this.#store.relieved())
-        // No read waits for a follower, whose next flush would grow by its whole backlog. The host resumes it.
-        if (this.#store.isOverLimit && !this.isLeader) return
+        // A follower waits for a flush without space, because only a leader's reads need the latest entries. Otherwise
+        // its next flush could grow too large to fit. The host calls `apply` again after the flush.
+        if (this.#store.hasTooManyChanges && !this.isLeader) return
         const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable, applyReadBytes)
         if (entries.length === 0) return this.#continueAfter(this.#applyFromLog())
         for (const entry of entries) this.#applyEntry(entry)

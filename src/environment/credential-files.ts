@@ -41,6 +41,7 @@ export class CredentialFiles {
   /** Rejects with InvalidArgumentError if QUORATE_SECRET names a file, because anybody could guess that path. */
   async checkSecret(): Promise<void> {
     const secret = this.#secret ?? ''
+    // Other secrets are not passed to the file system, whose calls may be traced.
     if ((isAbsolute(secret) || secret.startsWith('.')) && (await stat(secret).catch(() => undefined)))
       throw new InvalidArgumentError(`QUORATE_SECRET is the path of a file: set ${secretFile} to that path instead`)
   }

@@ -24,7 +24,7 @@ export function checkVariables(environment: NodeJS.ProcessEnv): void {
   }
 }
 
-/** Node.js takes all that precedes the `=` in an environment file for the name, so the setting would be ignored. */
+/** Refuses a setting that would be ignored, because Node.js has read more than its name from an environment file. */
 function checkName(name: string): void {
   // The mark of UTF-16 is not valid UTF-8, and the rest of such a file is lost at its first zero byte.
   if (name.startsWith('\uFFFD\uFFFD'))

@@ -27,9 +27,9 @@ describe('Replica', () => {
   })
 
   it('exceeds the limit of unflushed changes behind a flush without space only as the leader', () => {
-    expect(applies('leader', { isOverLimit: true }, true)).to.equal(true)
-    expect(applies('follower', { isOverLimit: true }, true)).to.equal(false)
-    expect(applies('follower', { isOverLimit: false }, true)).to.equal(true)
+    expect(applies('leader', { hasTooManyChanges: true }, true)).to.equal(true)
+    expect(applies('follower', { hasTooManyChanges: true }, true)).to.equal(false)
+    expect(applies('follower', { hasTooManyChanges: false }, true)).to.equal(true)
   })
 
   it('serves each read as soon as its index is applied, even if reads are confirmed out of order', () => {

@@ -7,7 +7,7 @@ import { warnOnce } from '../../base/warn-once.js'
 const caughtUpMs = 10 * 60_000
 
 /** The errors that report a reverted store. They say nothing about the speed of the copy. */
-export const revertErrors = new WeakSet<CompactedError>()
+export const revertErrors = new WeakSet<Error>()
 
 export class Reloads {
   readonly #runtime: Runtime
@@ -27,7 +27,7 @@ export class Reloads {
   /** One such error may come from an old cursor or an outage, so only the second in a row causes the warning. */
   onFailure(error: unknown): void {
     if (!(error instanceof CompactedError || (error instanceof QuorateError && error.code === 'SNAPSHOT_LOST'))) return
-    if (error instanceof CompactedError && revertErrors.has(error)) return
+    if (revertErrors.has(error)) return
     const hadCaughtUp = this.#loadedAtMs !== null && this.#runtime.nowMs() - this.#loadedAtMs > caughtUpMs
     if (this.#hasFallenBehind && !hadCaughtUp)
       warnOnce(

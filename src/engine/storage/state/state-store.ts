@@ -149,11 +149,11 @@ export class StateStore {
    * Raft snapshot is being installed.
    */
   get congested(): boolean {
-    return this.#installing !== null || (this.#progress !== null && this.isOverLimit)
+    return this.#installing !== null || (this.#progress !== null && this.hasTooManyChanges)
   }
 
   /** Whether the changes behind the flush in flight exceed their limit, even if that flush waits for disk space. */
-  get isOverLimit(): boolean {
+  get hasTooManyChanges(): boolean {
     return this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes
   }
 

@@ -182,7 +182,7 @@ describe('a state whose flush waits for space', () => {
       await runtime.advance(1000)
       await relieved
       expect(store.congested, 'reads would wait for the entries that are not applied').to.equal(false)
-      expect(store.isOverLimit).to.equal(true)
+      expect(store.hasTooManyChanges).to.equal(true)
       await store.stage([[Buffer.from(appliedKey, 'latin1'), Buffer.of(0, 0, 0, 0, 0, 0, 0, stagedIndex)]])
       const installed = failureOf(store.install(9, key, () => {}))
       await runtime.advance(1000)
