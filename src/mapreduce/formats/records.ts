@@ -3,7 +3,6 @@
 import { Buffer, isAscii } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
-import { watchingFields } from '../api/mistakes.js'
 import { heapExcess, safeBytes, stringBytes } from './record-size.js'
 import { toUtf8 } from './text-files.js'
 
@@ -19,10 +18,6 @@ export class SplitRecord implements InputRecord {
   readonly #end: number
   #key: string | undefined
   #text: string | undefined
-
-  static {
-    watchFieldsOfValue(SplitRecord)
-  }
 
   constructor(
     entry: { readonly keyBytes: Uint8Array; readonly key?: string },
@@ -91,13 +86,4 @@ function decodeText(bytes: Buffer, start: number, end: number): string {
     end - start > safeBytes && heapExcess(`the text of ${end - start} bytes`, stringBytes(bytes.subarray(start, end)))
   if (excess) throw new InvalidArgumentError(excess, 'RECORD_TOO_LARGE')
   return bytes.toString('utf8', start, end)
-}
-
-/** Reports `record.total` if `record.value.total` is meant. The optional properties of records do not get that far. */
-export function watchFieldsOfValue({ prototype }: { prototype: InputRecord }): void {
-  for (const name of ['source', 'isDecoded', 'isCsv']) Object.defineProperty(prototype, name, { writable: true })
-  Object.setPrototypeOf(
-    prototype,
-    watchingFields({}, (record) => record),
-  )
 }

@@ -5,7 +5,7 @@ import { printableKey } from '../../base/printable.js'
 import type { ViewFormat } from '../../kv/views/format.js'
 import type { InputRecord } from '../api/job.js'
 import type { RecordSource } from './entries.js'
-import { type MapRecord, watchFieldsOfValue } from './records.js'
+import type { MapRecord } from './records.js'
 
 type Format = ViewFormat<unknown, unknown>
 
@@ -18,10 +18,6 @@ class DecodedRecord implements InputRecord {
   readonly value: unknown
   readonly #format: Format
   #key: unknown
-
-  static {
-    watchFieldsOfValue(DecodedRecord)
-  }
 
   constructor(format: Format, keyBytes: Uint8Array, bytes: Uint8Array) {
     this.#format = format
