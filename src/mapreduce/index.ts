@@ -54,6 +54,7 @@ export {
   type MapContext,
   type RecordOf,
   type ReduceContext,
+  type StreamingJobDefinition,
   type TaskContext,
 } from './api/job.js'
 export { JobHandle } from './api/job-handle.js'

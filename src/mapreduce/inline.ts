@@ -154,7 +154,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       progress.emitProgress('reduce', part + 1, checked.reducers)
     }
     await plan.check?.()
-    stats.checkFindings(jobId, checked.output)
+    stats.checkFindings(jobId)
     const output = await sink.commit(signal)
     committed = true
     stats.addWarningsOf(plan)

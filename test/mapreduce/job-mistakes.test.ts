@@ -29,8 +29,7 @@ const modules: Readonly<Record<string, string>> = {
   'lines.mjs': `map({ text }, { emit }) { emit(text, 1) }, ${count}`,
   'pairs.mjs': `map({ key, text }, { emit }) { emit(key, text) }, reduce: (key, [text]) => text`,
   'late.mjs': `map({ text }, { emit }) { setTimeout(() => emit(text, 1), 30) }, ${count}`,
-  'twice.mjs': `map({ text }, { emit }) { emit(text, 1) }, reduce: (key, values) => [...values].length / [...values].length`,
-  'odd.mjs': `map({ text }, { emit }) { emit(text, 1) },
+  'odd.mjs': `map({ text }, { emit }) { emit(text, 1) }, streamValues: true,
     reduce: (key, values) => ({ values, nan: { sum: Number.NaN }, later: { then: (give) => give(7) } })[key]`,
   'mute.mjs': `map({ text }, { emit }) { emit(text, 1) }, combine(left, right) { left + right }, ${count}`,
   'yielding.mjs': `*map({ text }) { yield [text, 1] }, ${count}`,
@@ -123,12 +122,8 @@ describe('mistakes and edge cases in jobs', () => {
     expect(warnings[0]).to.match(/^Skipped .*some\.jsonl:2: "{\\"name\\":": the line is not valid JSON/)
   })
 
-  it('a reduce that reads its values twice fails', async () => {
-    expect((await errorOf('twice', fromItems(['a']))).message).to.match(/^key "a": .*can be read only once/)
-  })
-
   it('a reduce that returns its values iterator fails with advice', async () => {
-    expect((await errorOf('odd', fromItems(['values']))).message).to.include('[...values]')
+    expect((await errorOf('odd', fromItems(['values']))).message).to.include('[...iterator]')
   })
 
   it('a reduce may return a non-native promise', async () => {

@@ -176,7 +176,7 @@ describe('the values of a job', () => {
   }
 
   it('arrive unchanged through params, the shuffle, a chain and toArray', async () => {
-    const params = { numbers: [Number.NaN, -1 / 0, -0, -(10n ** 40n)], 'cut\ud83d': '\udc00', at: new Date(5) }
+    const params = { numbers: [-1 / 0, -0, -(10n ** 40n)], 'cut\ud83d': '\udc00', at: new Date(5) }
     const input = fromJob({ job: 'echo', params, input: fromItems(['a']) })
     expect(await pairsOf('values', { input, skipBadRecords: 1 })).to.deep.equal([['k', params]])
   })
@@ -201,7 +201,6 @@ describe('the values of a job', () => {
       for (const format of ['text', 'tsv', 'json'] as const) expect(() => line('k', value, format)).to.throw(expected)
     }
     for (const [value, expected] of [
-      [new Array(1), 'value[0] of key "k" is a hole'],
       [cycle, '[0]… of key "k" contains itself'],
       [{ [Symbol('s')]: 1 }, 'value[Symbol(s)] of key "k" has a symbol'],
       [JSON.parse('{"__proto__":1}'), 'value.__proto__ of key "k"'],
@@ -214,10 +213,12 @@ describe('the values of a job', () => {
   it('are refused in params, from reduce, and as text for the next job', async () => {
     expect(() => run('echo', { params: { ids: new Set() } })).to.throw('params.ids is an object of type Set')
     expect(await messageOf(run('set', {}))).to.include('value.ids of key "k" is an object of type Set')
-    const input = fromJob({ job: 'echo', params: [Number.NaN], input: fromItems(['a']) })
-    expect(await messageOf(run('sort', { input }))).to.include('value[0] of key "k" is NaN')
-    await run('echo', { params: [Number.NaN], output: toKv({ prefix: 'nan/' }) })
-    expect(await messageOf(run('sort', { input: fromKv({ prefix: 'nan/' }) }))).to.include('value[0] of key "k" is NaN')
+    const input = fromJob({ job: 'echo', params: [1 / 0], input: fromItems(['a']) })
+    expect(await messageOf(run('sort', { input }))).to.include('value[0] of key "k" is Infinity')
+    await run('echo', { params: [1 / 0], output: toKv({ prefix: 'inf/' }) })
+    expect(await messageOf(run('sort', { input: fromKv({ prefix: 'inf/' }) }))).to.include(
+      'value[0] of key "k" is Infinity',
+    )
   })
 
   it('are refused by a line format that would change them', () => {
@@ -266,13 +267,13 @@ describe('the values of a job', () => {
     }
   })
 
-  it('are null in place of undefined, for combine as for reduce', async () => {
-    for (const value of [undefined, [undefined]]) {
-      const job = { combine: (left: unknown) => inspect(left) }
-      const [[alone]] = (await shuffle((emit) => emit('k', value), job)) as [unknown[]]
-      const twice = shuffle((emit) => void [value, value].map((each) => emit('k', each)), job, ways[1])
-      expect(await twice).to.deep.equal([[inspect(alone)]])
-    }
+  it('are refused if they are undefined or NaN, however the task holds them', async () => {
+    for (const way of ways)
+      for (const job of [{}, { combine: (left: unknown) => left }])
+        for (const value of [undefined, [undefined], new Array(1), Number.NaN, { mean: Number.NaN }]) {
+          const twice = shuffle((emit) => emit('k', value), job, { ...way, skipBadRecords: 0 })
+          expect(await messageOf(twice), inspect(value)).to.match(/of key "k" is (undefined|NaN), which is not data/)
+        }
   })
 
   it('are refused when combine returns them', async () => {

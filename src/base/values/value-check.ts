@@ -2,7 +2,7 @@
  * Decides which values a job may emit, return or receive as `params`, and explains why any other value is refused.
  *
  * Invariant: an accepted value arrives unchanged, with these exceptions, on which released programs rely:
- * - Undefined becomes null, as in the rows of an outer join, but an undefined property is left out.
+ * - Undefined becomes null, but an undefined property is left out. Jobs refuse the former (present-values.ts).
  * - An instance of a class becomes a plain object with the same fields, and an array keeps only its items.
  * - JSON has the result of `toJSON` in place of an object, which makes a date a string, and it has 0 for -0.
  */
@@ -20,7 +20,7 @@ interface Fault {
   readonly problem: string
 }
 
-const maxDepth = 256
+export const maxDepth = 256
 const maxPathLength = 120
 
 /**
@@ -60,12 +60,12 @@ export function isByteArray(value: unknown): value is Uint8Array {
 export function checkedCopy(value: unknown, key: string | Uint8Array): unknown {
   if (typeof value === 'number') return value
   checkValue(value, 'binary', key)
-  return copyOf(value) ?? null
+  return copyOf(value)
 }
 
 function copyOf(value: unknown): unknown {
   if (typeof value !== 'object' || value === null) return value
-  if (Array.isArray(value)) return value.map((item) => copyOf(item) ?? null)
+  if (Array.isArray(value)) return value.map(copyOf)
   // The `slice` of a Buffer returns a view.
   if (isBytes(value)) return Uint8Array.prototype.slice.call(value)
   const prototype = Object.getPrototypeOf(value)
@@ -83,6 +83,9 @@ export function jsonFormOf(value: unknown): unknown {
   const toJSON = typeof value === 'object' ? (value as { toJSON?: unknown } | null)?.toJSON : undefined
   return typeof toJSON === 'function' ? toJSON.call(value) : value
 }
+
+/** Returns how a property is written after its object, as in `.total` or `["unit price"]`. */
+export const pathOf = (name: string): string => (/^[A-Za-z_$][\w$]*$/.test(name) ? `.${name}` : `[${quote(name)}]`)
 
 const ownedBy = (key: string | Uint8Array | undefined): string => (key === undefined ? '' : ` of key ${quote(key)}`)
 const fault = (problem: string): Fault => ({ path: '', problem })
@@ -132,8 +135,7 @@ function findInObject(object: object, encoding: Encoding, depth: number): Fault 
       name === '__proto__' && encoding === 'binary'
         ? fault('has a name that objects reserve: rename the property, or use an array of entries')
         : findFault((object as Record<string, unknown>)[name], encoding, depth + 1)
-    if (found !== undefined)
-      return { ...found, path: `${/^[A-Za-z_$][\w$]*$/.test(name) ? `.${name}` : `[${quote(name)}]`}${found.path}` }
+    if (found !== undefined) return { ...found, path: `${pathOf(name)}${found.path}` }
   }
   for (const symbol of Object.getOwnPropertySymbols(object))
     if (Object.prototype.propertyIsEnumerable.call(object, symbol))
@@ -145,7 +147,7 @@ const toPlainObject = 'convert it to a plain object or a string'
 const conversions: Readonly<Record<string, string>> = {
   Map: 'convert it to a plain object with Object.fromEntries(map), or to an array with [...map]',
   Set: 'convert it to an array with [...set]',
-  Values: 'convert it to an array with [...values]',
+  Iterator: 'convert it to an array with [...iterator]',
   Promise: 'await it first',
   ArrayBuffer: 'convert it to bytes with new Uint8Array(buffer)',
   DataView: 'use a Uint8Array',

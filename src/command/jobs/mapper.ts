@@ -9,7 +9,6 @@ import { checkedCopy } from '../../base/values/value-check.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { isJoin } from '../../mapreduce/api/join.js'
-import { checkedCombineOf } from '../../mapreduce/api/reduce-mistakes.js'
 import { faultMessages } from '../../mapreduce/formats/csv.js'
 import { RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
 import type { ReadOptions } from '../../mapreduce/formats/entry.js'
@@ -45,7 +44,7 @@ export class FilterMapper {
   constructor(options: MapperOptions) {
     const { job, filter, part } = options
     this.#options = options
-    this.#combine = checkedCombineOf(job)?.bind(job)
+    this.#combine = job.combine?.bind(job)
     this.#readOptions = { ...readOptionsOf(job, filter.context.params), partOffset: part && (part.offset ?? 0) }
     this.#loop = new RecordLoop({
       ...options,
@@ -96,7 +95,7 @@ export class FilterMapper {
     if (this.#combine === undefined || job.sortValues !== undefined) return this.#write(text, value)
     const copy = checkedCopy(value, key)
     const left = buffered.get(text)
-    buffered.set(text, buffered.has(text) ? requireCombined(this.#combine(left, copy, key), left, copy) : copy)
+    buffered.set(text, buffered.has(text) ? requireCombined(this.#combine(left, copy, key), key) : copy)
     if (buffered.size >= maxBufferedKeys) this.#flush()
   }
 

@@ -21,7 +21,6 @@ import {
   stringBytes,
 } from '../../mapreduce/formats/record-size.js'
 import { ExternalSort } from '../../mapreduce/shuffle/external-sort.js'
-import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
 import { SortedGroups } from '../../mapreduce/shuffle/sorted-values.js'
 import { type Group, groupsOf, reduceGroups } from '../../mapreduce/task/group-loop.js'
 import { lineFormatter } from '../../mapreduce/task/pair-writers.js'
@@ -123,7 +122,7 @@ function* readGroups(job: AnyJob, filter: Filter, chunks: Chunks, maxSkipped: nu
         )
       previous = decoded
     }
-    yield [decoded, new ValuesOnce(pairs.values())]
+    yield [decoded, pairs.values()]
     // Skip the values that `reduce` did not consume.
     while (pairs.key === key) pairs.next()
   }

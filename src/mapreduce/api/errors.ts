@@ -144,14 +144,5 @@ function copyOf({ name, message, code, stack, json }: CauseRecord): unknown {
   }
 }
 
-/** Appends the manual's page to a message that is typical of a job from MongoDB or CouchDB. */
-export function withConversionAdvice(message: string): string {
-  const isTypical =
-    /\b(?:emit|sum) is not defined|\bArray\.(?:sum|avg) is not|"_(?:sum|count|stats)"|`(?:finalize|query|scope)`/.test(
-      message,
-    )
-  return isTypical ? `${message} (see docs/jobs/job-limits.md#jobs-from-mongodb-and-couchdb)` : message
-}
-
 /** The code of an attempt whose process has another version of the job than the run. */
 export const jobChangedCode = 'JOB_CHANGED'

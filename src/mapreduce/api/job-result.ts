@@ -43,7 +43,10 @@ export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly counters: Readonly<Record<string, number>>
   /** The numbers of tasks, records and bytes, and the job's duration. */
   readonly stats: JobStats
-  /** Problems that did not fail the job, such as empty or ambiguous input, or files that could not be cleaned up. */
+  /**
+   * Notes that cannot make the result wrong, such as an empty input, records that `skipBadRecords` has skipped, or files
+   * that could not be cleaned up.
+   */
   readonly warnings: readonly string[]
 }
 
@@ -122,11 +125,10 @@ export class StatsCollector {
   }
 
   /** Throws if the input as a whole shows that the result is wrong. Call it before the output is committed. */
-  checkFindings(jobId: string, output?: { readonly kind: string; readonly mode?: string }): void {
-    const doubt = this.#findings.doubtOf(this.totals.outputPairs === 0)
-    const { warnings, error = output?.mode === 'replace' ? doubt : undefined } = this.#findings
+  checkFindings(jobId: string): void {
+    const { warnings, error } = this.#findings
     if (error !== undefined) throw new JobFailedError('TASK_FAILED', error, jobId)
-    for (const warning of warnings.concat(doubt ?? [])) addWarning(this.warnings, warning)
+    for (const warning of warnings) addWarning(this.warnings, warning)
   }
 
   /** Adds the warnings of the job's plan or sink. Unlike those of tasks, they are few, so none is dropped. */

@@ -12,7 +12,6 @@ import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, checkSurplus } from '../../base/options/options.js'
 import type { RecordKind } from './data-formats.js'
-import { withConversionAdvice } from './errors.js'
 import { jobParts } from './option-shapes.js'
 import type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord } from './views.js'
 
@@ -78,7 +77,8 @@ export interface TaskContext<Params = unknown> {
 export interface MapContext<Key extends JobKey, Value, Params = unknown> extends TaskContext<Params> {
   /**
    * Sends a pair to the `reduce` call for its key. The value must be plain data: null, a boolean, a number, a
-   * bigint, a string, bytes, a date, or an array or plain object of these. Anything else throws `INVALID_VALUE`.
+   * bigint, a string, bytes, a date, or an array or plain object of these. Anything else throws `INVALID_VALUE`, and so
+   * do `undefined` and NaN. A property that is undefined is omitted.
    */
   readonly emit: (key: Key, value: Value) => void
 }
@@ -152,16 +152,16 @@ export interface JobDefinition<
    */
   sortValues?: { method(value: Value, key: Key): number | string }['method'] | undefined
   /**
-   * Called once for each key with all of its values, in input order or in the order of `sortValues`. It may be
-   * asynchronous. `values` is streamed, so it can be iterated only once. The return value is the output for the key;
-   * undefined adds nothing.
+   * Called once for each key with an array of all its values, in input order or in the order of `sortValues`. It may be
+   * asynchronous. The return value is the output for the key; undefined adds nothing. The array may take a quarter of
+   * the task's heap. A key with more values fails the job with `TOO_MANY_VALUES`, unless the job sets `streamValues`.
    */
-  reduce(
-    key: Key,
-    values: Iterable<Value>,
-    context: ReduceContext<Key | KeyOfView<Writes>, Out, Params>,
-    // biome-ignore lint/suspicious/noConfusingVoidType: a reduce that only emits returns nothing.
-  ): Out | undefined | void | Promise<Out | undefined | void>
+  reduce(key: Key, values: Value[], context: ReduceContext<Key | KeyOfView<Writes>, Out, Params>): ReduceResult<Out>
+  /**
+   * Passes the values of a key to `reduce` as an iterator in place of an array, so that a key may have any number of
+   * them. The iterator can be read only once. Default: false.
+   */
+  readonly streamValues?: false | undefined
   /**
    * Returns the output part of a key, from 0 to `reducers - 1`. It must always return the same part for the same key.
    * Default: the FNV-1a hash of the key's bytes, modulo `reducers`.
@@ -183,6 +183,28 @@ export interface JobDefinition<
    * JSON) and a newline.
    */
   format?: { method(key: Key, value: Out): string | Uint8Array }['method'] | undefined
+}
+
+// biome-ignore lint/suspicious/noConfusingVoidType: a reduce that only emits returns nothing.
+type ReduceResult<Out> = Out | undefined | void | Promise<Out | undefined | void>
+
+/** The definition of a job whose `reduce` iterates over its values, which need not fit in memory. */
+export interface StreamingJobDefinition<
+  Key extends JobKey = string,
+  Value = unknown,
+  Out = Value,
+  Params = unknown,
+  Reads = unknown,
+  Writes = unknown,
+> extends Omit<JobDefinition<Key, Value, Out, Params, Reads, Writes>, 'reduce' | 'streamValues'> {
+  /** Makes `values` an iterator. */
+  readonly streamValues: true
+  /** Called once for each key, like the `reduce` of `JobDefinition`. `values` can be read only once. */
+  reduce(
+    key: Key,
+    values: IteratorObject<Value, undefined>,
+    context: ReduceContext<Key | KeyOfView<Writes>, Out, Params>,
+  ): ReduceResult<Out>
 }
 
 const marker = Symbol.for('quorate.mapreduce.job')
@@ -222,11 +244,7 @@ export function isJobName(name: unknown): name is string {
  *     for (const word of text.toLowerCase().split(/[^a-z]+/)) if (word !== '') emit(word, 1)
  *   },
  *   combine: (left, right) => left + right,
- *   reduce(word, counts) {
- *     let total = 0
- *     for (const count of counts) total += count
- *     return total
- *   },
+ *   reduce: (_word, counts) => counts.reduce((total, count) => total + count),
  * })
  */
 export function defineJob<
@@ -236,7 +254,11 @@ export function defineJob<
   Params = unknown,
   Reads = unknown,
   Writes = unknown,
->(definition: JobDefinition<Key, Value, Out, Params, Reads, Writes>): Job<Key, Value, Out, Params, Reads, Writes> {
+>(
+  definition:
+    | JobDefinition<Key, Value, Out, Params, Reads, Writes>
+    | StreamingJobDefinition<Key, Value, Out, Params, Reads, Writes>,
+): Job<Key, Value, Out, Params, Reads, Writes> {
   checkSurplus('defineJob', 1, arguments)
   const reject = (reason: string): never => {
     throw new InvalidArgumentError(`Invalid job definition: ${reason}`, 'INVALID_JOB')
@@ -244,7 +266,7 @@ export function defineJob<
   try {
     checkPart(jobParts.definition, definition, 'the definition')
   } catch (error) {
-    reject(withConversionAdvice(messageOf(error)))
+    reject(messageOf(error))
   }
   if (!isJobName(definition.name))
     reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')
@@ -266,14 +288,15 @@ export function defineJob<
     reject(`keys must be "text" or "bytes", got "${definition.keys}"`)
   if (definition.sorted === true && definition.partition !== undefined)
     reject('a sorted job chooses its own key ranges and cannot have a partition function')
-  return Object.freeze(Object.assign(Object.create(null), definition, { [marker]: true })) as Job<
-    Key,
-    Value,
-    Out,
-    Params,
-    Reads,
-    Writes
-  >
+  return Object.freeze(
+    Object.assign(Object.create(null), definition, withoutKey(definition.combine), { [marker]: true }),
+  )
+}
+
+/** `combine: Math.max` would take the key for a third number. */
+function withoutKey(combine: AnyJob['combine']): Pick<AnyJob, 'combine'> {
+  if (combine === undefined || Reflect.get(Math, combine.name) !== combine) return {}
+  return { combine: (left, right) => Reflect.apply(combine, undefined, [left, right]) }
 }
 
 /** Returns how a job's input is divided into records: as the job specifies, or else by the default for the source. */

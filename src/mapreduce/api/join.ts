@@ -25,7 +25,8 @@ export interface JoinSides<Out, Reads = unknown, Key = JoinKey>
   > {
   /**
    * Returns the join key of a record on the left side, or undefined for any other record. Null, NaN and an empty cell
-   * of CSV are missing keys. They match nothing, and an outer join keeps their records under the key `''`.
+   * of CSV are missing keys. They match nothing, and an outer join keeps their records under the key `''`. An outer
+   * join fails if both `left` and `right` return undefined for a record.
    */
   left(record: RecordOf<Reads>): Key
   /**
@@ -66,8 +67,6 @@ export type JoinDefinition<Left, Right, Out, Reads = unknown, Key = JoinKey> = J
 
 /** Marks the jobs that `defineJoin` has built, in a way that other copies of the package recognize. */
 const joinMark = Symbol.for('quorate.mapreduce.join')
-const joinFunction = Symbol.for('quorate.mapreduce.join.function')
-const markedWith = (sides: readonly unknown[], join: unknown): object => ({ [joinMark]: sides, [joinFunction]: join })
 
 /** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
@@ -108,7 +107,8 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const reportedByTask = new WeakMap<object, Set<Finding>>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
-    ...markedWith([left, right], join),
+    ...{ [joinMark]: true },
+    streamValues: true,
     map(record, context) {
       const leftKey = joinKeyOf(left, record)
       const rightKey = joinKeyOf(right, record)
@@ -122,12 +122,18 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
       send('left', leftKey, keep !== 'inner')
       send('right', rightKey, keep === 'full')
       if (keep === 'inner') return
+      if (leftKey === undefined && rightKey === undefined) throw onNeitherSide()
       const finding = findingOf(leftKey, rightKey, keep)
       if (finding === undefined) return
       const reported = reportedByTask.get(context.counter) ?? new Set()
       if (reported.has(finding)) return
       reportedByTask.set(context.counter, reported.add(finding))
-      report(context, finding, job.name, JSON.stringify(record.source ?? String(record.key).slice(-70)))
+      report(
+        context,
+        finding,
+        job.name,
+        JSON.stringify([record.source, String(record.key).slice(-70)].join(' ').trim()),
+      )
     },
     sortValues: ([side]) => side,
     reduce(pairKey, values, context) {
@@ -144,12 +150,11 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
           rightRecords.push(record)
           continue
         }
+        if (isRightOnly && rightRecords.length > 0 && looksMissing(key)) throw matchedAsText()
         isRightOnly = false
         for (const rightRecord of rightRecords) add(record, rightRecord)
         if (rightRecords.length === 0 && keep !== 'inner') add(record, undefined)
       }
-      if (!isRightOnly && rightRecords.length > 0 && looksMissing(key))
-        report(context, 'null text', job.name, JSON.stringify(key))
       if (isRightOnly && keep === 'full') for (const rightRecord of rightRecords) add(undefined, rightRecord)
     },
   })
@@ -158,12 +163,27 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
 /** A missing key matches nothing, like null in SQL, because each side has a key of its own for it. */
 const missingKeys = { left: '\u0001missing left key', right: '\u0001missing right key' } as const
 
+const onNeitherSide = (): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'left and right both return undefined, so the outer join would lose this record: check the name of the field, ' +
+      'or return null for a missing key, as in `value.customer ?? null`',
+    'INVALID_KEY',
+  )
+
+const matchedAsText = (): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'records of both sides have this join key, which looks like a missing value: return null, which matches nothing, ' +
+      "or, if it is a real key, add a prefix to the keys of both sides, as in `'id ' + value.id`",
+    'INVALID_KEY',
+  )
+
+/** Only the whole input shows whether a record that is on both sides belongs to a self join. */
 function findingOf(
   left: string | null | undefined,
   right: string | null | undefined,
   keep: string,
 ): Finding | undefined {
-  if (left === undefined || right === undefined) return left === right ? 'no side' : undefined
+  if (left === undefined || right === undefined) return undefined
   if (left !== null && right !== null) return 'self join'
   return left === null || keep === 'full' ? 'null side' : undefined
 }
@@ -192,13 +212,7 @@ function dependsOnEmptyCell(keyOf: KeyFunction, record: InputRecord, key: unknow
   }
 }
 
-/** Whether a key is the text of a missing value. It still matches, because it may also be a real one. */
+/** Whether a key is the text of a missing value, as `String(undefined)` is. */
 const looksMissing = (key: string): boolean => isEmptyCell(key) || /^(?:null|NULL|undefined|NaN)$/.test(key)
 
 export const isJoin = (job: object): boolean => joinMark in job
-
-/** Returns the functions `left` and `right` of a join, and undefined for any other job. */
-export const sidesOf = (job: object): unknown => (job as { [joinMark]?: unknown })[joinMark]
-
-/** Returns the `join` function of a join. */
-export const joinFunctionOf = (job: object): unknown => (job as { [joinFunction]?: unknown })[joinFunction]

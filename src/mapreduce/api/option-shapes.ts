@@ -142,6 +142,7 @@ export const jobParts = {
     map: callback,
     combine: callback,
     sortValues: callback,
+    streamValues: boolean,
     reduce: callback,
     partition: callback,
     format: callback,

@@ -211,7 +211,7 @@ export class Coordinator {
 
   /** Throws if the input as a whole shows that the result is wrong. */
   #addWarnings(): void {
-    this.#progress.stats.checkFindings(this.#options.jobId, this.#options.job.output)
+    this.#progress.stats.checkFindings(this.#options.jobId)
     const { warnings } = this.#progress.stats
     const others = this.#nodes.all.filter(({ hasOtherVersion }) => hasOtherVersion).map(({ id }) => id)
     if (others.length > 0) warnings.push(`Nodes with another version of the job were not used: ${others.join(', ')}`)

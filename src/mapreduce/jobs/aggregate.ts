@@ -27,6 +27,7 @@ export default defineJob<string, Summary, AggregateRow, AggregateParams>({
   ...withMapper<Summary, AggregateParams>((context) => mapperOf(context).holdGroups(context.emit)),
   combine: merge,
   partition: partitionOf,
+  streamValues: true,
   reduce: (key, summaries, context) => reducerOf(context).reduce(key, summaries, context.emit),
   ...asTable(queryOf),
 })

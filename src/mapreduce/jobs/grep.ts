@@ -31,6 +31,7 @@ export default defineJob<Text, Text, Text, { readonly pattern: string }>({
   map(record, { emit, params: { pattern } }) {
     if (expressionOf(pattern).test(record.text)) emit(positionKey(record), exactTextOf(record))
   },
+  streamValues: true,
   reduce(position, lines, { emit }) {
     for (const line of lines) emit(position, line)
   },

@@ -20,6 +20,7 @@ export default defineJob<string, string[]>({
     else for (const found of new Set(text.toLowerCase().match(word))) emit(found, [key])
   },
   combine: append,
+  streamValues: true,
   reduce(_word, files) {
     const all = new Set<string>()
     for (const batch of files) for (const file of batch) all.add(file)

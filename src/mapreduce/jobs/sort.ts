@@ -13,6 +13,7 @@ export default defineJob<string | RawText, number>({
   },
   // There is no `combine`, because most lines are unique and a lookup would be wasted. Map outputs that 0.1.0 stored
   // have counts above 1.
+  streamValues: true,
   reduce(line, counts, { emit }) {
     for (const count of counts) for (let remaining = count; remaining > 0; remaining--) emit(line, 1)
   },

@@ -6,10 +6,9 @@ import { asBuffer, isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { ByteBuilder } from '../../base/values/byte-builder.js'
 import { writeValue } from '../../base/values/value-codec.js'
-import { textSumMistake } from '../api/column-findings.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { isTextSum } from '../api/text-sum.js'
 import { maxSortedKeys, prefetchKeys } from '../util/byte-order.js'
+import { requirePresent } from '../util/present-values.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { KeyTable } from './key-table.js'
 
@@ -51,7 +50,7 @@ export class CombinedPairs implements BufferedPairs {
     if (group === groups) this.#values.push(value)
     else {
       const combined = this.#combine(this.#values[group], value, typeof key === 'string' ? key : asBuffer(key))
-      this.#values[group] = requireCombined(combined, this.#values[group], value)
+      this.#values[group] = requireCombined(combined, key)
     }
   }
 
@@ -80,20 +79,21 @@ export class CombinedPairs implements BufferedPairs {
   }
 }
 
-/** Checks the result of `combine`. A forgotten `return` would otherwise turn all values of the key into null. */
-export function requireCombined(combined: unknown, left: unknown, right: unknown): unknown {
-  if (combined === undefined && right !== undefined && right !== null)
+/** Checks a result of `combine`, apart from its items and fields. */
+export function requireCombined(combined: unknown, key: JobKey): unknown {
+  if (combined === undefined)
     throw new InvalidArgumentError('combine returned nothing: it must return the combined value', 'INVALID_VALUE')
-  if (typeof combined === 'string' && isTextSum(combined, left, right))
-    throw new InvalidArgumentError(`In combine, ${textSumMistake}`, 'INVALID_VALUE')
-  return combined ?? null
+  if (typeof combined === 'number') requirePresent(combined, key, 'the combined value')
+  return combined
 }
 
+/** Estimates the heap that a value takes, including the reference to it. */
 export function estimateBytes(value: unknown): number {
   if (typeof value === 'string') return value.length + 16
+  if (value === null || typeof value !== 'object') return 8
   if (isBytes(value)) return value.length + 64
-  if (Array.isArray(value)) return value.reduce((sum: number, item) => sum + estimateBytes(item), 32)
-  if (value !== null && typeof value === 'object')
-    return Object.values(value).reduce((sum: number, item) => sum + 16 + estimateBytes(item), 32)
-  return 8
+  let bytes = 32
+  if (Array.isArray(value)) for (const item of value) bytes += estimateBytes(item)
+  else for (const name in value) bytes += 16 + estimateBytes(value[name as keyof typeof value])
+  return bytes
 }

@@ -18,12 +18,11 @@ import { crc32 } from 'node:zlib'
 import { fnv1a } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkSurplus } from '../../base/options/options.js'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import { quote, RawText } from '../../base/values/raw-text.js'
 import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../../base/values/value-check.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { checkedCombineOf } from '../api/reduce-mistakes.js'
+import { requirePresent } from '../util/present-values.js'
 import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
 import { type CheckCombined, CombinedPairs } from './combined-pairs.js'
 import { compressRun } from './compressed-run.js'
@@ -72,8 +71,6 @@ export class MapBuffer {
   #pairs = 0
   #ended = false
   #wasLate = false
-  /** This is a bound function because user code destructures it: `map(record, { emit })`. */
-  readonly emit: (key: JobKey, value: unknown) => void
 
   constructor(options: MapBufferOptions) {
     const { job, byShards } = options
@@ -85,11 +82,6 @@ export class MapBuffer {
     const [pairs, ...runs] = this.#builders
     this.#buffered = createBufferedPairs(job, byShards, pairs!)
     this.#runs = new Runs(options, runs)
-    const buffer = this
-    this.emit = function (key, value) {
-      checkSurplus('emit', 2, arguments)
-      buffer.#add(key, value)
-    }
   }
 
   /** The number of pairs emitted so far. */
@@ -107,7 +99,7 @@ export class MapBuffer {
     this.#buffered.setOrigin?.(origin)
   }
 
-  #add(key: JobKey, emitted: unknown): void {
+  emit(key: JobKey, emitted: unknown): void {
     if (this.#ended) {
       if (!this.#wasLate) warnOfLateEmit()
       this.#wasLate = true
@@ -146,8 +138,11 @@ export class MapBuffer {
 function createBufferedPairs(job: AnyJob, byShards: boolean | undefined, bytes: ByteBuilder): BufferedPairs {
   const maxKeyBytes = job.sortValues && maxSortedKeyBytes
   const combine = combineOf(job)
-  const check: CheckCombined = (value, key) =>
-    checkValue(value, 'binary', job.sortValues === undefined ? key : decodeSortedKey(key), 'the combined value')
+  const check: CheckCombined = (value, bufferedKey) => {
+    const key = job.sortValues === undefined ? bufferedKey : decodeSortedKey(bufferedKey)
+    checkValue(value, 'binary', key, 'the combined value')
+    requirePresent(value, key, 'the combined value')
+  }
   if (hasOrigins(job, byShards)) return new OriginPairs(combine, check, maxKeyBytes)
   return combine === undefined
     ? new ListedPairs(bytes, maxKeyBytes)
@@ -156,8 +151,7 @@ function createBufferedPairs(job: AnyJob, byShards: boolean | undefined, bytes: 
 
 /** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */
 function combineOf(job: AnyJob): AnyJob['combine'] {
-  const { sortValues, keys } = job
-  const combine = checkedCombineOf(job)
+  const { combine, sortValues, keys } = job
   if (combine === undefined || sortValues === undefined) return combine
   return (left, right, sorted) => {
     const key = decodeSortedKey(sorted as Uint8Array)

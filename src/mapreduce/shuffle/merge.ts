@@ -13,7 +13,6 @@ import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { RawText } from '../../base/values/raw-text.js'
-import { IndexableValues } from './indexable-values.js'
 import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 
@@ -103,13 +102,8 @@ export class MergedGroups {
   }
 }
 
-const noReaders: readonly RunReader[] = []
-
-/**
- * The values of one key from all runs that contain it. They can be iterated once, and only until the `reduce` call for
- * the key has ended.
- */
-export class GroupValues<Value> extends IndexableValues<Value> {
+/** The values of one key from all runs that contain it. They can be read only until the merge moves on. */
+export class GroupValues<Value> extends Iterator<Value, undefined> {
   #readers: readonly RunReader[]
   #at = 0
   #byOrigins: OriginMerge | undefined
@@ -122,7 +116,7 @@ export class GroupValues<Value> extends IndexableValues<Value> {
     this.#more = more
   }
 
-  protected read(): IteratorResult<Value, undefined> {
+  override next(): IteratorResult<Value, undefined> {
     for (;;) {
       const reader = this.nextReader()
       if (reader !== undefined) return { done: false, value: reader.readValue() as Value }
@@ -132,7 +126,7 @@ export class GroupValues<Value> extends IndexableValues<Value> {
       this.#at = 0
       this.#byOrigins = undefined
     }
-    this.end()
+    this.#more = undefined
     return { done: true, value: undefined }
   }
 
@@ -145,26 +139,6 @@ export class GroupValues<Value> extends IndexableValues<Value> {
     }
     for (; this.#at < readers.length; this.#at++) if (readers[this.#at]!.valuesLeft > 0) return readers[this.#at]
     return undefined
-  }
-
-  /** Ends the iteration for any code that kept the iterable, because the runs are moving on to another key. */
-  end(): void {
-    this.#readers = noReaders
-    this.#more = undefined
-  }
-}
-
-/** Wraps any iterator in the same read-once rules as GroupValues, so that it can be passed to `reduce`. */
-export class ValuesOnce extends IndexableValues<unknown> {
-  readonly #values: Iterator<unknown>
-
-  constructor(values: Iterator<unknown>) {
-    super()
-    this.#values = values
-  }
-
-  protected read(): IteratorResult<unknown> {
-    return this.#values.next()
   }
 }
 

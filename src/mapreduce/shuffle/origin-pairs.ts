@@ -74,7 +74,7 @@ export class OriginPairs implements BufferedPairs {
     if (typeof value !== 'number') this.#openBytes += estimateBytes(value)
     if (group.isOpen) {
       const combined = this.#combine(group.value, value, typeof key === 'string' ? key : asBuffer(key))
-      group.value = requireCombined(combined, group.value, value)
+      group.value = requireCombined(combined, key)
     } else {
       group.isOpen = true
       group.value = value

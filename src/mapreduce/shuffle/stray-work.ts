@@ -1,7 +1,7 @@
 /**
  * Detects stray work: a timer, request or callback that a job's functions left pending when they returned. A pair that
  * stray work emits is lost, and an error that it throws ends the thread, possibly during another job. A task therefore
- * waits briefly for stray work, and fails if it emits.
+ * waits briefly for stray work, and fails if that emits or does not end.
  *
  * Invariant: a task that leaves nothing pending does not wait.
  */
@@ -9,7 +9,6 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 
-/** The longest wait. A connection that is kept open for later tasks costs this much time, once in each thread. */
 const maxWaitMs = 1000
 const pollMs = 20
 
@@ -35,18 +34,21 @@ export class StrayWork {
   }
 
   /**
-   * Waits until all work that started after construction has ended. Returns a warning if the wait times out.
+   * Waits until all work that started after construction has ended.
    * @throws InvalidArgumentError `LATE_EMIT`
    */
-  async settle(wasLate: () => boolean): Promise<string | undefined> {
+  async settle(wasLate: () => boolean): Promise<void> {
     let running = this.#running()
     for (let waitedMs = 0; running.length > 0 && !wasLate() && waitedMs < maxWaitMs; waitedMs += pollMs) {
       await pause(systemRuntime, pollMs)
       running = this.#running()
     }
     if (wasLate()) throw new InvalidArgumentError(lateEmitMessage, 'LATE_EMIT')
-    if (running.length === 0) return undefined
-    const kinds = [...new Set(running)].join(', ')
-    return `Work that was not awaited (${kinds}) outlived the job's functions: anything it emits is lost`
+    if (running.length === 0) return
+    throw new InvalidArgumentError(
+      `work that was not awaited (${[...new Set(running)].join(', ')}) is still running, so anything that it emits ` +
+        'would be lost: await it. If it is a connection that stays open, open it when the module loads, or unref() it',
+      'LATE_EMIT',
+    )
   }
 }

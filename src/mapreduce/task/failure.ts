@@ -7,7 +7,7 @@
  */
 import { inspect, isDeepStrictEqual } from 'node:util'
 import { isError, messageOf, QuorateError } from '../../base/errors.js'
-import { type CauseRecord, causeLimits, withConversionAdvice } from '../api/errors.js'
+import { type CauseRecord, causeLimits } from '../api/errors.js'
 import { CorruptRunError } from '../shuffle/run-reader.js'
 import { describeDiskFull } from '../util/disk-full.js'
 import { TaskFailure } from './task.js'
@@ -36,8 +36,7 @@ export function toFailure(thrown: unknown, directory?: string): Failure {
     if (error instanceof CorruptRunError) return { code: error.code, message: error.message, corruptMap: error.map }
     if (!isError(error)) return { code: 'USER_ERROR', message: messageOf(error), causes: [recordOf(error, -1, false)] }
     const causes = causesOf(error)
-    const message =
-      error instanceof QuorateError ? error.message : withConversionAdvice(titleOf(error.name, messageOf(error)))
+    const message = error instanceof QuorateError ? error.message : titleOf(error.name, messageOf(error))
     return {
       code: textOf(error, 'code') ?? 'USER_ERROR',
       message: withCauses(message.slice(0, maxMessageLength), causes),

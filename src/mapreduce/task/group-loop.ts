@@ -5,49 +5,44 @@
  */
 
 import { asBuffer, isBytes } from '../../base/bytes.js'
-import { report } from '../api/column-findings.js'
+import { checkSurplus } from '../../base/options/options.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
-import { unwrap } from '../api/mistakes.js'
-import { reduceCallOf } from '../api/reduce-mistakes.js'
-import { codeOf } from '../api/source-text.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
-import { IndexableValues } from '../shuffle/indexable-values.js'
-import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
+import type { MergedGroups } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
-import { receiversOf } from './wrapped-reduce.js'
+import { requirePresent } from '../util/present-values.js'
+import { collectValues, StreamedValues } from './reduce-values.js'
 
-export type Group = readonly [key: JobKey, values: IndexableValues<unknown>]
+export type Group = readonly [key: JobKey, values: IterableIterator<unknown>]
 
 /** Reduces all groups, and resolves to their number. `failureAt` adds the key to an error. */
 export async function reduceGroups(
   job: AnyJob,
   groups: Iterable<Group>,
-  context: ReduceContext<JobKey, unknown>,
+  outer: ReduceContext<JobKey, unknown>,
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
-  // `values.join('')` gives the same text as a sum, on purpose.
-  const joins = codeOf(unwrap(job).reduce).includes('.join(')
-  let current: IndexableValues<unknown>
-  function emit(...pair: Parameters<typeof context.emit>): void {
-    if (!joins && IndexableValues.haveTextSum(current, pair[1])) report(context, 'text sum', job.name)
-    context.emit(...pair)
+  function emit(key: JobKey, value: unknown): void {
+    checkSurplus('emit', 2, arguments)
+    requirePresent(value, key)
+    outer.emit(key, value)
   }
-  const { argumentFor, prepare } = reduceCallOf(job, { ...context, emit }, receiversOf(unwrap(job)))
+  const context = { ...outer, emit }
+  const isStreamed = Boolean(job.streamValues)
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.
     const key = group[0]
-    current = group[1]
+    const streamed = isStreamed ? new StreamedValues(group[1]) : undefined
     count++
     try {
-      const values = prepare ? prepare(current) : current
-      let result: unknown = job.reduce(key, values, argumentFor(values))
+      let result: unknown = job.reduce(key, (streamed as unknown[] | undefined) ?? collectValues(group[1]), context)
       if (isPromise(result)) result = await result
-      if (IndexableValues.wereTakenForOne(current)) report(context, 'field of values', job.name)
       if (result !== undefined) emit(key, result)
     } catch (cause) {
       throw failureAt(key, cause)
     }
+    if (streamed) StreamedValues.end(streamed)
   }
   return count
 }
@@ -62,8 +57,7 @@ export function* groupsOf(
   while (merged.next()) {
     const key = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
     const values = merged.values()
-    yield [key, combine ? new ValuesOnce(combineNeighbours(key, values, combine)) : values]
-    values.end()
+    yield [key, combine ? combineNeighbours(key, values, combine) : values]
   }
 }
 
@@ -95,7 +89,7 @@ function* combineNeighbours(
       yield left
       leftBytes = 0
     }
-    left = leftBytes === 0 ? right : requireCombined(combine(left, right, combinedKey), left, right)
+    left = leftBytes === 0 ? right : requireCombined(combine(left, right, combinedKey), key)
     leftBytes += bytes
   }
   if (leftBytes > 0) yield left

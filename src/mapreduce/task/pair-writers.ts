@@ -4,7 +4,7 @@
  * Invariant: a pair that the format cannot carry is refused before any part of it is written.
  */
 
-import { asBuffer, fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
+import { fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { jsonText } from '../../base/values/json-text.js'
@@ -12,10 +12,8 @@ import { exactText, quote, RawText } from '../../base/values/raw-text.js'
 import { checkValue, checkWellFormed, isByteArray } from '../../base/values/value-check.js'
 import { formatValue, writeValue } from '../../base/values/value-codec.js'
 import type { ViewFormat } from '../../kv/views/format.js'
-import type { Finding } from '../api/column-findings.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { hasGap } from '../api/mistakes.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { requireKey } from '../shuffle/map-buffer.js'
 import type { TaskOutput } from './task-output.js'
@@ -103,41 +101,30 @@ export function pairWriter(job: Pick<AnyJob, 'keys'>, output: TaskOutput): Emit 
   }
 }
 
-interface EntryOptions {
-  /** Returns the composite key of a value, if the job's values determine their keys. */
-  readonly partsOf: ((value: unknown) => unknown[]) | undefined
-  readonly warn: (text: string) => void
-  /** Called once for each finding about the values. */
-  readonly report: (finding: Finding, key: string) => void
-}
-
-/** Writes pairs as the keys and values that a view would store. A single part needs no array. */
+/**
+ * Writes pairs as the keys and values that a view would store. A single part needs no array. `partsOf` returns the
+ * composite key of a value, if the job's values determine their keys.
+ */
 export function entryWriter(
   format: ViewFormat<unknown, unknown>,
   output: TaskOutput,
-  { partsOf, warn, report }: EntryOptions,
+  partsOf: ((value: unknown) => unknown[]) | undefined,
 ): Emit {
   const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
-  const { codec, hasSchema } = format.describeCodec()
-  let looksForGap = codec === 'json' && !hasSchema
   const toParts = (key: JobKey, value: unknown): unknown[] => {
     if (partsOf !== undefined) return partsOf(value)
     if (typeof key === 'string' && /^(?:\[["\d].*\]|\{".*\})$/.test(key))
-      warn(
-        'Keys that look like JSON are stored as one part: in reduce, emit an array, as in emit(JSON.parse(key), value)',
+      throw new InvalidArgumentError(
+        `the key ${quote(key)} looks like JSON, and the view has composite keys: in reduce, call ` +
+          'emit(JSON.parse(key), value) for several parts, or emit([key], value) to store this text as one part',
+        'INVALID_KEY',
       )
     return Array.isArray(key) ? key : [key]
   }
   return (key, value) => {
     if (key instanceof RawText) throw notAString(key, 'INVALID_KEY')
     if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
-    const stored = format.keyOf(format.hasParts ? toParts(key, value) : key)
-    const bytes = format.encode(value)
-    if (looksForGap && hasGap(asBuffer(bytes))) {
-      looksForGap = false
-      report('gap', '')
-    }
-    write(stored, bytes)
+    write(format.keyOf(format.hasParts ? toParts(key, value) : key), format.encode(value))
   }
 }
 

@@ -13,7 +13,6 @@
 import { writeSync } from 'node:fs'
 import { isBytes } from '../../base/bytes.js'
 import type { AnyJob, InputRecord, JobKey } from '../api/job.js'
-import { wrapperOf } from '../api/mistakes.js'
 import { withObservedMapper } from '../api/task-mapper.js'
 import { descriptors } from './channel.js'
 
@@ -58,11 +57,10 @@ export class ProcessState {
     const moveTo = (record: InputRecord) => this.#moveToRecord(record)
     return {
       ...job,
-      ...wrapperOf(job),
       ...withObservedMapper(job, moveTo),
       map(record, context) {
         moveTo(record)
-        return job.map.call(this, record, context)
+        return job.map(record, context)
       },
       reduce: (key, values, context) => {
         this.#recordKey = undefined

@@ -11,22 +11,12 @@ import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/options/options.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
-import { type IdObserver, idObserverOf } from '../api/id-mistakes.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
-import {
-  checkGlobalEmit,
-  checkInspection,
-  checkMapResult,
-  checkMisread,
-  checkShadowing,
-  misreadListeners,
-  unwrap,
-  watchingFields,
-} from '../api/mistakes.js'
+import { isJoin } from '../api/join.js'
 import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
-import { adaptedMapOf } from './wrapped-map.js'
+import { requirePresent } from '../util/present-values.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5
@@ -44,31 +34,38 @@ export class RecordLoop {
   #records: RecordSource | undefined
   #current: InputRecord | undefined
   #skipped = 0
-  readonly #misread = new Set<string>()
   readonly #mapper: TaskMapper | undefined
-  readonly #idObserver: IdObserver | undefined
-  /** The `this` of `map`, which in MongoDB is the document. */
-  readonly #self: AnyJob
+  readonly #context: MapContext<JobKey, unknown>
 
   constructor(options: RecordLoopOptions) {
-    this.#idObserver = idObserverOf(options.job, options.context, adaptedMapOf(unwrap(options.job).map))
-    this.#options = { ...options, context: this.#idObserver?.context ?? options.context }
+    this.#options = options
     this.#mapper = options.skipBadRecords === 0 ? mapperOf(options.job, options.context) : undefined
-    this.#self = watchingFields(options.job, () => this.#current)
+    this.#context = this.#contextWith(options.context.emit)
+  }
+
+  /** Returns the context for `map`, whose `emit` passes valid pairs on to `accept`. */
+  #contextWith(accept: (key: JobKey, value: unknown) => void): MapContext<JobKey, unknown> {
+    // A join emits whole records, which may have NaN in a column that it never reads.
+    const checksValues = !isJoin(this.#options.job)
+    function emit(key: JobKey, value: unknown): void {
+      checkSurplus('emit', 2, arguments)
+      if (checksValues) requirePresent(value, key)
+      accept(key, value)
+    }
+    return { ...this.#options.context, emit }
   }
 
   /** Maps all records of a source, and resolves to the last one that `map` has got. */
   async run(records: RecordSource, beforeMap?: (record: InputRecord) => void): Promise<InputRecord | undefined> {
-    const { job, context, skipBadRecords } = this.#options
+    const { job, skipBadRecords } = this.#options
+    const context = this.#context
     this.#records = records
     records.maySkip = (error) => this.#skip(undefined, error)
     const mapper = this.#mapper
-    const observeId = this.#idObserver?.onRecord
     records.mapCells = mapper?.mapCells
     const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
       beforeMap?.(record)
-      const isFirst = this.#current === undefined
       this.#current = record
       if (mapper !== undefined) {
         mapper.map(record)
@@ -76,34 +73,13 @@ export class RecordLoop {
         this.#current = undefined
         return
       }
-      observeId?.(record)
-      if (isFirst) {
-        checkInspection(job, record)
-        checkShadowing(job, context, record)
-        checkGlobalEmit(job, context)
-      }
-      if (skipBadRecords > 0) return this.#mapOrSkip(record)
-      const result = job.map.call(this.#self, record, context)
-      if (result !== undefined) checkMapResult(job, result)
-      return result
+      return skipBadRecords > 0 ? this.#mapOrSkip(record) : job.map(record, context)
     }
-    misreadListeners.add(this.#onMisread)
-    try {
-      await records.each(map)
-    } finally {
-      misreadListeners.delete(this.#onMisread)
-    }
+    await records.each(map)
     mapper?.flush()
     const last = this.#current
     this.#current = undefined
     return last
-  }
-
-  readonly #onMisread = (record: InputRecord, field: string): void => {
-    if (record !== this.#current || this.#misread.has(field) || this.#misread.size === maxWarnings) return
-    const { job, context, warn } = this.#options
-    warn(checkMisread(job, context, record, field))
-    this.#misread.add(field)
   }
 
   /** Returns the position in the input at which `run` has thrown this error. */
@@ -129,15 +105,14 @@ export class RecordLoop {
     const { job, context } = this.#options
     const pending: [JobKey, unknown][] = []
     let isDone = false
-    function emit(key: JobKey, value: unknown): void {
-      checkSurplus('emit', 2, arguments)
+    const hold = (key: JobKey, value: unknown): void => {
       if (isDone) return context.emit(key, value)
       requireKey(key, job.keys === 'bytes')
       // The pair is copied, because `map` may modify it after the call.
       pending.push([typeof key === 'string' ? key : Uint8Array.prototype.slice.call(key), checkedCopy(value, key)])
     }
     try {
-      checkMapResult(job, await job.map.call(this.#self, record, { ...context, emit }))
+      await job.map(record, this.#contextWith(hold))
     } catch (error) {
       // A mistake in the job makes every record look bad.
       if ((error as QuorateError | undefined)?.code === 'INVALID_JOB' || !this.#skip(record, error)) throw error

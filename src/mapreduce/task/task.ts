@@ -15,11 +15,9 @@ import { messageOf } from '../../base/errors.js'
 import { checkSurplus } from '../../base/options/options.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
-import { report } from '../api/column-findings.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
-import { checkedCombineOf, checkSilentReduce } from '../api/reduce-mistakes.js'
 import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
 import { ViewRecords } from '../formats/view-records.js'
 import { KeySample } from '../shuffle/key-ranges.js'
@@ -191,7 +189,10 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     requireKey(key, job.keys === 'bytes')
     sample?.add(key)
   }
-  const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
+  const context = {
+    ...makeContext(options, counters),
+    emit: sample === undefined ? buffer.emit.bind(buffer) : emitSample,
+  }
   const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
   // A stored value is a record and not a file, so an array in it is not divided.
   const kind = source !== undefined && job.input === 'auto' ? 'json' : options.records
@@ -210,8 +211,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     await loop.run(records, tracksOrigins || source?.name !== undefined ? beforeMap : undefined)
     await yieldToEventLoop()
     buffer.end()
-    const warning = await stray?.settle(() => buffer.wasLate)
-    if (warning !== undefined) counters.warn(warning)
+    await stray?.settle(() => buffer.wasLate)
   } catch (error) {
     throw new TaskFailure(loop.positionOf(error) ?? 'the end of the split', error, records.guesses)
   }
@@ -258,33 +258,25 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write = format
-      ? entryWriter(format, output, {
-          partsOf: keyPartsOf(options),
-          warn: (text) => counters.warn(text),
-          report: (finding, key) => report(makeContext(options, counters), finding, job.name, key),
-        })
+      ? entryWriter(format, output, keyPartsOf(options))
       : options.output === 'pairs'
         ? pairWriter(job, output)
         : lineWriter(startTable(options, output), output, options.output)
     let hasEnded = false
     let wasLate = false
-    const emit: Emit = function (key, value) {
-      checkSurplus('emit', 2, arguments)
+    const emit: Emit = (key, value) => {
       if (!hasEnded) return write(key, value)
       if (!wasLate) warnOfLateEmit()
       wasLate = true
     }
     const context = { ...makeContext(options, counters), emit }
     // Values with different sort positions must stay separate, so `sortValues` rules out combining.
-    const combine = runFormat.hasOrigins && job.sortValues === undefined ? checkedCombineOf(job) : undefined
+    const combine = runFormat.hasOrigins && job.sortValues === undefined ? job.combine : undefined
     const groups = await reduceGroups(job, groupsOf(job, merged, combine), context, failureAtKey)
     await yieldToEventLoop()
     hasEnded = true
-    const warning = await stray?.settle(() => wasLate)
-    if (warning !== undefined) counters.warn(warning)
-    const finished = output.finish()
-    if (target !== undefined && groups > 0 && finished.pairs === 0) checkSilentReduce(job, context)
-    return { ...finished, groups, counters: counters.sums() }
+    await stray?.settle(() => wasLate)
+    return { ...output.finish(), groups, counters: counters.sums() }
   } finally {
     output.close()
     closeFiles(opened)

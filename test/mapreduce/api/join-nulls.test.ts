@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromFiles, fromKv, type JobInput, toArray } from '../../../src/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { failureOf } from '../../support/conditions.js'
 import { sized } from '../../support/thorough.js'
 import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 
@@ -17,9 +18,10 @@ const joinBy = (key: string, keep: string) => `input: 'auto', keep: '${keep}',
 describe('a join with missing keys', () => {
   let own: OwnJobs
   before(async () => {
-    const keys = { bare: 'value.k', cross: "''", text: 'String(value.k)', number: 'Number(value.k)' }
+    const keys = { bare: 'value.k', cross: "''", constant: "'all'", text: 'String(value.k)', number: 'Number(value.k)' }
     const others = Object.entries(keys).map(([name, key]) => [name, joinBy(key, 'left')])
     others.push(['null-side', joinBy('value.k', 'left').replaceAll('undefined', 'null')])
+    others.push(['self', `${joinBy('value.k', 'left')}, left: ({ value }) => value.k, right: ({ value }) => value.id`])
     own = await openWithJobs(
       Object.fromEntries([...kinds.map((keep) => [keep, joinBy('value.k ?? null', keep)]), ...others]),
       'defineJoin',
@@ -40,7 +42,7 @@ describe('a join with missing keys', () => {
   for (const seed of sized([1], [1, 2, 3]))
     it(`equals that of DuckDB, for the tables of seed ${seed}`, async () => {
       const random = new SeededRandom(seed)
-      const keys = [null, undefined, '', ...'abcdefghij']
+      const keys = [null, undefined, 'a', ...'abcdefghij']
       const rows = Array.from({ length: 50 }, (_, at) => ({
         id: `${'lr'[at % 2]}${at}`,
         k: keys[at < 6 ? at >> 1 : random.integer(0, keys.length - 1)],
@@ -68,25 +70,40 @@ describe('a join with missing keys', () => {
         }
     })
 
-  it('keeps the documented meanings of undefined and of a string, with a warning', async () => {
+  const messageOf = async (job: string, input: JobInput) => ((await failureOf(run(job, input))) as Error).message
+
+  it('keeps a record whose key is null or NaN, and refuses to lose one whose key is undefined', async () => {
     const input = await file('absent.jsonl', '{"id":"l"}\n{"id":"r"}')
     for (const job of ['left', 'number'])
       expect(await run(job, input)).to.deep.equal({ rows: ['l-'], keys: [''], warnings: [] })
-    expect(await run('bare', input))
-      .to.deep.include({ rows: [] })
-      .and.have.property('warnings')
-      .that.matches(/\?\? null/)
-    expect(await run('text', input))
-      .to.deep.include({ rows: ['lr'] })
-      .and.have.property('warnings')
-      .that.matches(/"undefined"/)
+    expect(await messageOf('bare', input)).to.match(/absent\.jsonl:1: .*would lose this record.*\?\? null/)
   })
 
-  it('warns if a side returns null for the records of the other', async () => {
-    expect((await run('null-side', await file('sides.csv', 'id,k\nl,1\nr,1\n'))).warnings).to.match(/on both sides/)
+  it('refuses to match records by the text of a missing value', async () => {
+    const absent = await file('text.jsonl', '{"id":"l"}\n{"id":"r"}')
+    expect(await messageOf('text', absent)).to.match(/^key "undefined": .*looks like a missing value/)
+    const empty = await file('empty.jsonl', '{"id":"l","k":""}\n{"id":"r","k":""}')
+    expect(await messageOf('left', empty)).to.match(/^key "": .*looks like a missing value/)
+    const unmatched = await file('unmatched.jsonl', '{"id":"l","k":"null"}\n{"id":"r","k":"a"}')
+    expect((await run('left', unmatched)).rows).to.deep.equal(['l-'])
+  })
+
+  it('refuses a side that returns null for the records of the other, unless it joins a table with itself', async () => {
+    expect(await messageOf('null-side', await file('sides.csv', 'id,k\nl,1\nr,1\n'))).to.match(
+      /sides\.csv" on both sides/,
+    )
+    expect((await run('self', await file('self.csv', 'id,k\nl,\nr,l\n'))).rows).to.deep.equal(['l-', 'rl'])
   })
 
   it('does not mistake the constant key of a cross join for an empty cell', async () => {
-    expect((await run('cross', await file('cross.csv', 'id,k\nl,\nr,1\n'))).rows).to.deep.equal(['lr'])
+    const input = await file('cross.csv', 'id,k\nl,\nr,1\n')
+    expect((await run('constant', input)).rows).to.deep.equal(['lr'])
+    expect(await messageOf('cross', input)).to.match(/^key "": .*looks like a missing value/)
+  })
+
+  it('passes on a record that has NaN in another field', async () => {
+    const view = own.store.kv.view('nan/', 'msgpack')
+    for (const id of ['l', 'r']) await view.put(id, { id, k: 'a', ratio: Number.NaN })
+    expect((await run('inner', fromKv(view))).rows).to.deep.equal(['lr'])
   })
 })

@@ -72,9 +72,7 @@ describe('combine after per-shard maps', () => {
 
   it('reports mistakes in combine and reduce as it does without shards', async () => {
     expect(`${await failureOf(run<unknown>(4, String, () => {}))}`).to.include('combine returned nothing')
-    const twice = run(4, String, concatenate, { reduce: (_key, values) => [...values, ...values] })
-    expect(`${await failureOf(twice)}`).to.include('can be read only once')
-    const unread = run(4, String, concatenate, { reduce: (_key, values) => values })
-    expect(`${await failureOf(unread)}`).to.include('Values')
+    const options = { streamValues: true, reduce: (_key: string, values: unknown[]) => [...values, ...values] }
+    expect(`${await failureOf(run(4, String, concatenate, options as never))}`).to.include('can be read only once')
   })
 })

@@ -143,8 +143,6 @@ describe('merging runs', () => {
       seen.push(merged.keyAsText() as string)
       const values = new GroupValues(merged.readers)
       values.next()
-      values.end()
-      expect([...values]).to.deep.equal([])
     }
     expect(seen).to.deep.equal(expectedOf(manyLists).map(([key]) => key))
   })

@@ -7,7 +7,7 @@ import { openLocal } from '../../../src/index.js'
 
 export type OwnJobs = Awaited<ReturnType<typeof openWithJobs>>
 
-export async function openWithJobs(definitions: Record<string, string>, define = 'defineJob') {
+export async function openWithJobs(definitions: Record<string, string>, define = 'defineJob', options = {}) {
   const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
   const library = new URL(`../../../src/mapreduce/api/${define === 'defineJoin' ? 'join' : 'job'}.js`, import.meta.url)
   const jobs: Record<string, URL> = {}
@@ -18,6 +18,6 @@ export async function openWithJobs(definitions: Record<string, string>, define =
       `import { ${define} } from '${library}'\nexport default ${define}({ name: '${name}', ${text} })`,
     )
   }
-  const store = await openLocal({ location: join(directory, 'data'), jobs, workers: 1 })
+  const store = await openLocal({ location: join(directory, 'data'), jobs, workers: 1, ...options })
   return { store, directory, close: () => store.close().then(() => rm(directory, { recursive: true })) }
 }
