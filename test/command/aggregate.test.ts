@@ -29,7 +29,7 @@ describe('quorate run aggregate', () => {
       })
       expect(saved.out, saved.error).to.include("set --decimal '.', or --decimal ','")
       expect(await readFile(join(directory, 'out/part-00000'), 'utf8')).to.equal('max_n\n3.141\n')
-      expect(typo.error).to.match(/^quorate map: No record has the column "levl"; the columns are: level /)
+      expect(typo.error).to.match(/^quorate map: No record has the column "levl"; the columns are: level;/)
     }))
 
   it('reads Parquet, JSON and CSV together, and shows its guesses as flags when it fails', () =>

@@ -25,7 +25,7 @@ async function capture(params: unknown, task: (filter: Filter) => Promise<void>)
   }
   const filter = new Filter(params, { write, flush() {}, isReaderGone: false }, (line) => (result.said += `${line}\n`))
   try {
-    await filter.run(() => task(filter), true)
+    await filter.run(() => task(filter))
   } catch (error) {
     result.said += error
     result.hasFailed = true
@@ -90,16 +90,7 @@ function generator() {
 const linesOf = (text: string): string[] => text.split(/(?<=\n)/)
 
 describe('quorate map of the parts of a file', () => {
-  it('warns if it skips rows above a header that may be a repetition, but not if it skips a title', () =>
-    withTempDirectory(async (directory) => {
-      const mapping = { column: 'town', options: { columns: ['id', 'town'], headerLine: 2 } }
-      const repeated = await mapPart(directory, '1,Oslo\nid,town\n2,Rome\n', mapping)
-      expect(repeated.said).to.include('the lines before line 2 look like rows')
-      const titled = await mapPart(directory, 'Towns\nid,town\n2,Rome\n', mapping)
-      expect(titled).to.include({ out: 'Rome\t1\n', said: '' })
-    }))
-
-  it('matches quorate run for CSV, or warns that it may not', () =>
+  it('matches quorate run for CSV, or fails', () =>
     withTempDirectory(async (directory) => {
       const { seed, random, pick, cut } = generator()
       for (let round = 0; round < 40; round++) {
@@ -120,15 +111,19 @@ describe('quorate map of the parts of a file', () => {
         const expected = await run(directory, 'whole.csv', rows.join(''), column)
         const check = async (units: string[], options: FromFilesOptions, isExact: boolean, hasOffsets = false) => {
           const parts = cut(units)
-          const { out, said } = await filtered(directory, parts, { column, options }, hasOffsets)
+          const { out, said, hasFailed } = await filtered(directory, parts, { column, options }, hasOffsets)
           const what = `seed ${seed}: ${JSON.stringify({ parts, column, options })}`
           if (isExact) expect(said, what).to.equal('')
-          if (said === '') expect(out, what).to.equal(expected)
+          if (!hasFailed) expect(out, what).to.equal(expected)
         }
-        const dialect = { separator, quote: '"' } as const
+        const dialect = { separator }
         await check(rows, { columns, ...dialect }, true)
         await check(rows, { columns, ...dialect, headerLine: 1 }, true, true)
-        await check(linesOf(rows.join('')), pick({}, { columns }, { columns }, { columns, headerLine: 1 }), false)
+        await check(
+          linesOf(rows.join('')),
+          pick({}, { columns }, { columns, separator }, { columns, separator, headerLine: 1 }),
+          false,
+        )
         const lines = linesOf(rows.join(''))
         const at = random.integer(1, lines.length)
         const halves = [lines.slice(0, at).join(''), lines.slice(at).join('')]
@@ -157,8 +152,8 @@ describe('quorate map of the parts of a file', () => {
         expect(await filtered(directory, cut(units), as('jsonl')), what).to.deep.equal(exact)
         expect(await filtered(directory, [array], as('json')), what).to.deep.equal(exact)
         const parts = cut(linesOf(units.join('')))
-        const { out, said } = await filtered(directory, parts, indent === 0 ? { column: '0' } : as('jsonl'))
-        if (said === '') expect(out, what).to.equal(expected)
+        const { out, hasFailed } = await filtered(directory, parts, indent === 0 ? { column: '0' } : as('jsonl'))
+        if (!hasFailed) expect(out, what).to.equal(expected)
         if (indent === 0) continue
         const lines = linesOf(pick(array, units[0]!))
         const at = random.integer(1, lines.length - 1)
@@ -168,39 +163,51 @@ describe('quorate map of the parts of a file', () => {
     }))
 
   const job = makeJob({ input: 'auto', map: ({ value }, { emit }) => emit(JSON.stringify(value), 1) })
-  const columns = ['a', 'b']
-  const renaming = { options: { columns, headerLine: 1 } }
+  const options = { columns: ['a', 'b'], separator: ',' }
+  const renaming = { options: { ...options, headerLine: 1 } }
+  const single = { options: { ...options, columns: ['a'] } }
   /** `records` has the values of each record, joined by `+`. */
-  const examples: [what: string, part: string, mapping: Mapping, records: string, said: string | undefined][] = [
-    ['a header with the names', 'A,b\nx,y\n', renaming, 'x+y', undefined],
-    ['a header below a title', 'Title\na,b\nx,y\n', { options: { columns, headerLine: 2 } }, 'x+y', undefined],
-    ['a header that is renamed', 'c,d\nx,y\n', renaming, 'x+y', 'is skipped as the header'],
-    ['a header of numbers that is renamed', '0,1\n0,7\n', renaming, '0+7', 'is skipped as the header'],
-    ['a renamed header at offset 0', '5,7\nx,y\n', { ...renaming, offset: 0 }, 'x+y', undefined],
-    ['a row of numbers at the header line', '5,x\n6,y\n', renaming, '5+x 6+y', 'no header is skipped'],
-    ['a row of text at a later offset', 'c,d\n', { ...renaming, offset: 9 }, 'c+d', undefined],
-    ['a single column', 'a\nx\n', { options: { columns: ['a'] } }, 'x', '"a" is skipped as the header'],
-    ['no names', 'c,d\nx,y\n', {}, 'x+y', 'the row "c,d" is used as the header'],
-    ['no names at offset 0', 'c,d\nx,y\n', { offset: 0 }, 'x+y', undefined],
-    ['no names at a later offset', 'c,d\n', { offset: 9 }, '', 'has no header'],
-    ['JSON at a later offset', '{"a":1}\n', { offset: 9 }, '1', undefined],
-    ['only an empty line', '\r\n', renaming, '', undefined],
-    ['cells with another separator', '1,x;y;z\n', { options: { columns } }, '1+x;y;z', undefined],
-    ['two separators that fit', '1,x;y\n', { options: { columns } }, '1,x+y', 'set --separator'],
-    ['a late backslash', `1,2${'\n'.repeat(600_000)}x,y\\z\n`, { options: { columns } }, '1+2 x+y\\z', 'set --escape'],
-    ['quotes between tabs', '"x"\ty\n', { options: { columns } }, 'x+y', 'set --quote'],
-    ['the start of a cell', '1,"x\n', { options: { columns } }, '', 'cut it between rows'],
-    ['the end of a cell', 'y",2\n', { options: { columns } }, 'y"+2', 'cut inside a quoted cell'],
-    ['one line with an array', '[[1],[2]]\n', {}, '1 2', 'set --input-format jsonl'],
+  const accepted: [what: string, part: string, mapping: Mapping, records: string][] = [
+    ['a header with the names', '"A", b\nx,y\n', { options }, 'x+y'],
+    ['a row that starts like the header', 'a,bc\nx,y\n', { options }, 'a+bc x+y'],
+    ['a header below a title', 'Title\na,b\nx,y\n', { options: { ...options, headerLine: 2 }, offset: 0 }, 'x+y'],
+    ['a renamed header at offset 0', '5,7\nx,y\n', { ...renaming, offset: 0 }, 'x+y'],
+    ['a row at the header line of a later part', 'c,d\n', { ...renaming, offset: 9 }, 'c+d'],
+    ['the header of a single column', 'a\nx\n', { ...single, offset: 0 }, 'x'],
+    ['a whole file without flags for its layout', 'c;d\nx;y\n', { offset: 0 }, 'x+y'],
+    ['JSON at a later offset', '{"a":1}\n', { offset: 9 }, '1'],
+    ['lines that are arrays', '[[1],[2]]\n[[3],[4]]\n', {}, '1+2 3+4'],
+    ['only an empty line', '\r\n', {}, ''],
+    ['cells with another separator', '1,x;y;z\n', { options }, '1+x;y;z'],
+    ['backslashes as text', '\\N,y\\t\n', { options }, '\\N+y\\t'],
+    ['quotes between tabs', '"x"\ty\n', { options: { ...options, separator: '\t' } }, 'x+y'],
   ]
-  for (const [what, part, mapping, records, said] of examples)
-    it(`reads ${what}, ${said === undefined ? 'and says nothing' : `and says: ${said}`}`, () =>
+  for (const [what, part, mapping, records] of accepted)
+    it(`reads ${what}`, () =>
       withTempDirectory(async (directory) => {
-        const result = await mapPart(directory, part, { job, ...mapping })
-        const keys = (result.out.match(/^[^\t\n]+/gm) ?? []).map((key) => JSON.parse(key.replaceAll('\\\\', '\\')))
+        const { out, said } = await mapPart(directory, part, { job, ...mapping })
+        expect(said).to.equal('')
+        const keys = (out.match(/^[^\t\n]+/gm) ?? []).map((key) => JSON.parse(key.replaceAll('\\\\', '\\')))
         expect(keys.map((value) => Object.values(value).join('+')).join(' ')).to.equal(records)
-        if (said === undefined) expect(result.said).to.equal('')
-        else expect(result.said).to.include(said)
+      }))
+
+  const refused: [what: string, part: string, mapping: Mapping, remedy: string][] = [
+    ['CSV without names', 'c,d\nx,y\n', {}, 'set --columns and --separator, or --file-offset 0'],
+    ['CSV without names at a later offset', 'c,d\n', { offset: 9 }, 'set --columns'],
+    ['CSV without a separator', '1,2\n', { options: { columns: ['a', 'b'] } }, 'set --separator'],
+    ['a header line at an unknown offset', 'c,d\nx,y\n', renaming, 'set --file-offset, or omit --header-line'],
+    ['the name of a single column at an unknown offset', 'a\nx\n', single, 'may be the header or a value'],
+    ['rows that are wider than the columns', `1,2\n${'1,2,3\n'.repeat(5)}`, { options }, 'has 3 cells'],
+    ['the start of a cell', '1,"x\n', { options }, 'cut it between rows'],
+    ['one line with an array', '[[1],[2]]\n', {}, '--input-format jsonl'],
+    ['one array over several lines', '[\n  [1],\n  [2]\n]\n', { offset: 0 }, '--input-format jsonl'],
+  ]
+  for (const [what, part, mapping, remedy] of refused)
+    it(`refuses ${what}`, () =>
+      withTempDirectory(async (directory) => {
+        const { said, hasFailed } = await mapPart(directory, part, { job, ...mapping })
+        expect(said).to.include(remedy)
+        expect(hasFailed).to.equal(true)
       }))
 
   it('gives the only line of a part the text and the offset that it has in its file', () =>
@@ -228,9 +235,8 @@ describe('the order of the input of quorate reduce', () => {
         expect((await reduce([key, other, key])).said, key + other).to.include('not sorted')
   })
 
-  it('is reported if it leaves the result of a sorted job out of byte order', async () => {
-    const job = { ...countBy, sorted: true } as AnyJob
-    expect((await reduce(keys, job)).said).to.equal('')
-    expect((await reduce(keys.toSorted(), job)).said).to.include('The result is not in byte order')
+  it('does not change the order of the result of a sorted job', async () => {
+    const { out, said } = await reduce(keys.toSorted(), { ...countBy, sorted: true } as AnyJob)
+    expect({ out, said }).to.deep.equal({ out: keys.map((key) => `${key}\t1\n`).join(''), said: '' })
   })
 })

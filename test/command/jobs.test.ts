@@ -247,23 +247,23 @@ describe('quorate map and reduce', () => {
         const options = { cwd, env, input: orders.slice(start), encoding: 'utf8' } as const
         return spawnSync(process.execPath, [main, 'map', 'join.mjs', ...more], options)
       }
-      const layout = ['--columns', 'customer,amount', '--header-line', '1']
+      const layout = ['--columns', 'customer,amount', '--separator', ';', '--header-line', '1']
       const { stdout } = mapFrom(0)
       expect(stdout.match(/^\d/gm)).to.deep.equal(['2', '1', '3'])
       for (const start of [0, 16]) expect(mapFrom(start, ...layout).stdout).to.equal(stdout)
-      expect(mapFrom(16).stderr).to.include('orders.csv: this part of the file has no header')
+      expect(mapFrom(16).stderr).to.include('orders.csv: a part of a CSV file may have no header')
     }))
 
-  it('join and grep the parts of files through pipes, and say when a join lacks the names', () =>
+  it('join and grep the parts of files through pipes, and refuse a join without the names', () =>
     withTempDirectory(async (directory) => {
       await writeFile(join(directory, 'join.mjs'), joining)
       const [joined, nameless, found, misplaced] = await Promise.all([
         shell(
           directory,
-          `{ echo '1;9' | quorate map join.mjs --file-name orders.csv --columns customer,amount
-          printf 'id,name\\n1,North' | quorate map join.mjs --file-offset 0; } | LC_ALL=C sort | quorate reduce join.mjs`,
+          `{ echo '1;9' | quorate map join.mjs --file-name orders.csv --columns customer,amount --separator ';'
+          printf 'id,name\\n1,North' | quorate map join.mjs --file-name b --file-offset 0; } | LC_ALL=C sort | quorate reduce join.mjs`,
         ),
-        shell(directory, `echo '1;9' | quorate map join.mjs --columns customer,amount`),
+        shell(directory, `echo '1;9' | quorate map join.mjs --columns customer,amount --separator ';'`),
         shell(
           directory,
           `{ echo b | quorate map grep . --file-name log; echo a | quorate map grep . --file-name log --file-offset 2; } |
@@ -272,7 +272,8 @@ describe('quorate map and reduce', () => {
         shell(directory, 'quorate map sort join.mjs --file-name log'),
       ])
       expect(joined).to.deep.equal({ code: 0, out: '1\t["9","North"]\n', error: '' })
-      expect(nameless.error).to.match(/No record of "standard input" belongs to either side.*--file-name/)
+      expect(nameless).to.include({ code: 2, out: '' })
+      expect(nameless.error).to.include('set --file-name')
       expect(found.out).to.equal('log:b\nlog:a\n')
       expect(found.error).to.include('--format has no effect')
       expect(misplaced.error).to.include('--file-name describes standard input')
@@ -285,13 +286,16 @@ describe('quorate map and reduce', () => {
       await writeFile(join(directory, 'job.mjs'), moduleOf(functions))
       await writeFile(join(directory, 'input'), '[{"key":"=a,b"},\n{"key":"c","bad":1},\n{"key"},\n{"key":"d"}]')
       const [whole, piped, tooMany, unknown] = await Promise.all([
-        shell(directory, 'quorate run job.mjs - --skip-bad-records 2 --format csv --workers 1 <input'),
         shell(
           directory,
-          `quorate map job.mjs --skip-bad-records 2 <input | LC_ALL=C sort | tee pairs | quorate reduce job.mjs --format csv
+          'quorate run job.mjs - --input-format json --skip-bad-records 2 --format csv --workers 1 <input',
+        ),
+        shell(
+          directory,
+          `quorate map job.mjs --input-format json --skip-bad-records 2 <input | LC_ALL=C sort | tee pairs | quorate reduce job.mjs --format csv
           for format in json text; do quorate reduce job.mjs --format $format <pairs | tail -1; done`,
         ),
-        shell(directory, 'quorate map job.mjs --skip-bad-records 1 <input'),
+        shell(directory, 'quorate map job.mjs --input-format json --skip-bad-records 1 <input'),
         shell(directory, 'quorate reduce job.mjs --format xml'),
       ])
       expect(whole.out).to.equal(`key,value\n"'=a,b",1\nd,1\n`)
@@ -315,11 +319,22 @@ describe('quorate map and reduce', () => {
     expect(lines[2]).to.match(/^quorate: The counter "huge" is 1e\+21,/)
   })
 
-  it('only warn about a column that no record of standard input has, because other parts may have it', async () => {
-    const { status, stdout, stderr } = quorate('.', '{"level":1}', 'map', 'count-by', 'user')
-    expect({ status, stdout }).to.deep.equal({ status: 0, stdout: 'null\t1\n' })
-    expect(stderr).to.include('No record has the column "user"')
+  it('refuse a column that no record has, unless --sparse says that other parts have it', () => {
+    const refused = quorate('.', '{"level":1}', 'map', 'count-by', 'user')
+    expect(refused.stderr).to.match(/No record has the column "user"; the columns are: level;.* set --sparse/)
+    expect(refused.status).to.equal(2)
+    const sparse = quorate('.', '{"level":1}', 'map', 'count-by', 'user', '--sparse')
+    expect(sparse).to.include({ status: 0, stdout: 'null\t1\n', stderr: '' })
   })
+
+  it('sort lines by their bytes, also those that are escaped between the filters', () =>
+    withTempDirectory(async (directory) => {
+      const sorted = Buffer.from('a\tb\na\tb\naB\naz\na\xfc\n', 'latin1')
+      await writeFile(join(directory, 'input'), sorted)
+      const ending = await shell(directory, 'quorate map sort <input | LC_ALL=C sort | quorate reduce sort >output')
+      expect(ending.code, ending.error).to.equal(0)
+      expect(await readFile(join(directory, 'output'))).to.deep.equal(sorted)
+    }))
 
   it('sort more values than fit into their memory', () =>
     withTempDirectory(async (directory) => {

@@ -84,7 +84,7 @@ export default defineJob({
   map: ({ value }, { emit, params }) => emit(value[params.by], 1),
   reduce: (_key, _values, { params }) => params.by,
 })`
-const mapLine = `map job.mjs --params {"by":"x"} --input-format csv ${dialect} --file-name odd.csv --file-offset 0 --skip-bad-records 1`
+const mapLine = `map job.mjs --params {"by":"x"} --input-format csv ${dialect} --file-name odd.csv --file-offset 0 --sparse --skip-bad-records 1`
 const reduceLine = 'reduce job.mjs --params {"by":"x"} --format text --skip-bad-records 1'
 
 const limits =

@@ -60,10 +60,10 @@ export class Filter {
   }
 
   /**
-   * Runs the filter, flushes its output, reports the counters, and resolves to the exit code. `isPart` says that other
-   * processes may have the rest of the input, so a column that no record has here is only worth a warning.
+   * Runs the filter, flushes its output, reports the counters, and resolves to the exit code. `isSparse` leaves out
+   * the checks that need all of the input, such as whether any record has a column.
    */
-  async run(task: () => Promise<void>, isPart = false): Promise<number> {
+  async run(task: () => Promise<void>, isSparse = false): Promise<number> {
     try {
       await task()
       this.#isFinished = true
@@ -76,8 +76,8 @@ export class Filter {
     for (const [name, sum] of Object.entries(this.#counters.sums()))
       if (!findings.add(name)) this.#report(counterLine(name, sum))
     const { error, warnings } = findings
-    if (error !== undefined && !isPart) throw new InvalidArgumentError(error, 'TASK_FAILED')
-    if (error !== undefined) this.warn(error)
+    if (error !== undefined && !isSparse)
+      throw new InvalidArgumentError(`${error}; if the input is only a part, and the whole is correct, set --sparse`, 'TASK_FAILED')
     for (const warning of warnings) this.warn(warning)
     return 0
   }

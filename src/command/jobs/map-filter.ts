@@ -9,7 +9,8 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import { recordsOf } from '../../mapreduce/api/job.js'
-import { entryHeader, readOptionsOf } from '../../mapreduce/formats/entries.js'
+import { isJoin } from '../../mapreduce/api/join.js'
+import { entryHeader } from '../../mapreduce/formats/entries.js'
 import { encodePlaceholder, linePosition } from '../../mapreduce/formats/long-line.js'
 import { countLineEnds } from '../../mapreduce/formats/record-position.js'
 import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
@@ -40,32 +41,34 @@ export const map: Command = {
     ...inputOptions,
     ...partOptions,
     'skip-bad-records': 'skip up to this many records that cannot be read or mapped',
+    sparse: 'accept a part in which no record has the column of count-by, or both keys of a self-join',
   },
+  flags: ['sparse'],
   arguments: 1,
   more: true,
   examples: [
     'quorate map word-count < text | LC_ALL=C sort | quorate reduce word-count',
     'quorate map ./join.mjs orders.csv customers.csv | LC_ALL=C sort | quorate reduce ./join.mjs',
-    'quorate map ./join.mjs --file-name orders.csv --columns customer,amount < part > pairs',
+    'quorate map ./join.mjs --file-name orders.csv --columns customer,amount --separator , < part > pairs',
   ],
   async run([name, ...rest], cliOptions) {
     const { job, params, inputs } = await findJob(name!, rest, cliOptions['params'])
     adviseNodeOptions()
-    const part = partOf(inputs, cliOptions)
+    const part = partOf(inputs, cliOptions, isJoin(job))
     const filter = new Filter(params)
     const options = { job, filter, part, skipBadRecords: integerOption(cliOptions, 'skip-bad-records') ?? 0 }
     const kind = recordsOf(job.input, 'files')
     const hasOptions = Object.keys(inputOptions).some((option) => cliOptions[option] !== undefined)
     if (inputs.length === 0 && (kind === 'lines' || kind === 'whole') && !hasOptions)
-      return filter.run(() => new FilterMapper(options).mapAll(standardInputChunks(part!.path, kind), kind), true)
+      return filter.run(() => new FilterMapper(options).mapAll(standardInputChunks(part!.path, kind), kind))
     const input = (await inputOf(inputs.length > 0 ? inputs : ['-'], cliOptions)) as Files
     const task = () => withTemporaryDirectory((directory) => mapInput(input, options, directory))
-    return filter.run(task, part !== undefined)
+    return filter.run(task, cliOptions['sparse'] !== undefined)
   },
 }
 
 /** Returns undefined if the input is named files. The defaults are the variables that Hadoop Streaming defines. */
-function partOf(inputs: readonly string[], cliOptions: CliOptions): Part | undefined {
+function partOf(inputs: readonly string[], cliOptions: CliOptions, needsName: boolean): Part | undefined {
   const file = inputs.find((input) => input !== '-')
   if (file !== undefined) {
     const misplaced = Object.keys(partOptions).find((name) => cliOptions[name] !== undefined)
@@ -76,8 +79,11 @@ function partOf(inputs: readonly string[], cliOptions: CliOptions): Part | undef
   }
   if (cliOptions['file-name'] === '') throw new InvalidArgumentError('--file-name must not be empty')
   const { mapreduce_map_input_file: path, mapreduce_map_input_start: start = '' } = process.env
+  const name = cliOptions['file-name'] ?? (path || undefined)
+  if (name === undefined && needsName)
+    throw new InvalidArgumentError('A join may tell its sides by the name of the file: set --file-name')
   return {
-    path: cliOptions['file-name'] ?? (path || 'standard input'),
+    path: name ?? 'standard input',
     offset: integerOption(cliOptions, 'file-offset') ?? (/^\d+$/.test(start) ? Number(start) : undefined),
   }
 }
@@ -85,10 +91,9 @@ function partOf(inputs: readonly string[], cliOptions: CliOptions): Part | undef
 /** Maps an input with the planner of `quorate run`, which copies a stream to a file in `directory`. */
 export async function mapInput(given: Files, options: MapperOptions, directory: string): Promise<void> {
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
-  const { job, filter, part, skipBadRecords } = options
-  const warn = (text: string): void => filter.warn(text)
-  const input = part ? await partInput(given, part, readOptionsOf(job, filter.context.params), warn) : given
+  const { job, part, skipBadRecords } = options
   const records = recordsOf(job.input, 'files')
+  const input = part ? await partInput(given, part, records) : given
   const limits = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
   const { splits } = await planFiles(input.paths, undefined, { ...limits, skipBadRecords }, { ...input, directory })
   await new FilterMapper(options).mapAll(splits as HeldSplit[], records)

@@ -4,11 +4,9 @@
  * Invariant: memory use is bounded by one split plus the pairs that are buffered for combining.
  */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { quote } from '../../base/values/raw-text.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
-import { isJoin } from '../../mapreduce/api/join.js'
 import { faultMessages } from '../../mapreduce/formats/csv.js'
 import { RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
 import type { ReadOptions } from '../../mapreduce/formats/entry.js'
@@ -38,8 +36,6 @@ export class FilterMapper {
   readonly #loop: RecordLoop
   readonly #buffered = new Map<string, unknown>()
   readonly #combine: AnyJob['combine']
-  #lastKey: string | undefined
-  #hasEmitted = false
 
   constructor(options: MapperOptions) {
     const { job, filter, part } = options
@@ -54,14 +50,8 @@ export class FilterMapper {
   }
 
   async mapAll(splits: Iterable<HeldSplit>, kind: RecordKind): Promise<void> {
-    const { job, filter, part } = this.#options
     for (const split of splits) await this.#mapSplit(split, kind)
     this.#flush()
-    if (isJoin(job) && this.#lastKey !== undefined && !this.#hasEmitted)
-      filter.warn(
-        `No record of ${quote(this.#lastKey)} belongs to either side of the join` +
-          (part === undefined ? '' : ': if the join tells its sides by the name of the file, set --file-name'),
-      )
   }
 
   async #mapSplit(split: HeldSplit, kind: RecordKind): Promise<void> {
@@ -69,7 +59,7 @@ export class FilterMapper {
     const warn = (text: string): void => filter.warn(`${reader.positionOf(undefined)}: ${text}`)
     const reader = new RecordReader(await split.read(0, split.length), kind, warn, this.#readOptions)
     try {
-      this.#lastKey = (await this.#loop.run(reader))?.key ?? this.#lastKey
+      await this.#loop.run(reader)
     } catch (cause) {
       const position = this.#loop.positionOf(cause)
       const advised = this.#withCutAdvice(messageOf(cause))
@@ -89,7 +79,6 @@ export class FilterMapper {
     const buffered = this.#buffered
     filter.checkNotFinished()
     requireKey(key, job.keys === 'bytes')
-    this.#hasEmitted = true
     const text = encodeKey(key)
     // Values are not combined if the job sorts them.
     if (this.#combine === undefined || job.sortValues !== undefined) return this.#write(text, value)

@@ -4,6 +4,7 @@
  * Invariants:
  * 1. The values of a key are never all in memory at once.
  * 2. All keys of the input ascend in one and the same order, so no key is reduced twice. Other input is rejected.
+ * 3. The result of a `sorted` job is in the byte order of its keys, whichever order the input has.
  */
 
 import { isUtf8 } from 'node:buffer'
@@ -90,7 +91,8 @@ export function reduceLines(
   maxSkipped = 0,
 ): Promise<void> {
   const groups = readGroups(job, filter, chunks, maxSkipped)
-  if (job.sortValues === undefined) return reduceAll(job, filter, format, groups)
+  // A sorter sees the escapes of a key instead of its bytes, and knows nothing of `sortValues`.
+  if (job.sortValues === undefined && !job.sorted) return reduceAll(job, filter, format, groups)
   return withTemporaryDirectory((directory) => reduceAll(job, filter, format, sortValues(job, groups, directory)))
 }
 
@@ -108,21 +110,9 @@ async function reduceAll(job: AnyJob, filter: Filter, format: Format, groups: It
 
 function* readGroups(job: AnyJob, filter: Filter, chunks: Chunks, maxSkipped: number): Generator<Group> {
   const pairs = new SortedPairs(splitLines(chunks), filter, maxSkipped)
-  // Sorting the values also sorts the keys again.
-  let checksOrder = job.sorted === true && job.sortValues === undefined
-  let previous = ''
   while (pairs.key !== undefined) {
     const { key } = pairs
-    const decoded = decodeKey(key, job.keys)
-    if (checksOrder && typeof decoded === 'string') {
-      checksOrder = compareTextByBytes(previous, decoded) <= 0
-      if (!checksOrder)
-        filter.warn(
-          `The result is not in byte order, as that of quorate run is: ${quote(decoded)} comes after ${quote(previous)}`,
-        )
-      previous = decoded
-    }
-    yield [decoded, pairs.values()]
+    yield [decodeKey(key, job.keys), pairs.values()]
     // Skip the values that `reduce` did not consume.
     while (pairs.key === key) pairs.next()
   }
@@ -236,7 +226,7 @@ function* splitLines(chunks: Chunks): Generator<Line, undefined> {
   return undefined
 }
 
-/** Sorts the values of each key by the job's `sortValues`, in bounded memory. External engines sort only by key. */
+/** Sorts the keys by their bytes, and the values of each key by the job's `sortValues`, in bounded memory. */
 export function* sortValues(
   job: AnyJob,
   groups: Iterable<readonly [key: JobKey, values: Iterable<unknown>]>,
@@ -246,7 +236,7 @@ export function* sortValues(
   const sort = new ExternalSort(job, directory, memoryBytes)
   try {
     for (const [key, values] of groups) for (const value of values) sort.add(key, value)
-    yield* groupsOf(job, new SortedGroups(sort.groups()))
+    yield* groupsOf(job, job.sortValues === undefined ? sort.groups() : new SortedGroups(sort.groups()))
   } finally {
     sort.close()
   }
