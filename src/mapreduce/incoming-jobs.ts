@@ -4,6 +4,7 @@
  */
 
 import type { RunnerContext } from './api/runner-context.js'
+import { type ReducerCounts, withCounts } from './plan/reduce-tasks.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { canReach } from './record/job-reach.js'
 import { JobRecord, type OrphanedJob, recordOptionsOf } from './record/job-record.js'
@@ -21,10 +22,10 @@ export class IncomingJobs {
   }
 
   /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
-  acceptHandover(jobId: string, spec: JobSpec): boolean {
+  acceptHandover(jobId: string, spec: JobSpec, reducers: ReducerCounts | undefined): boolean {
     if (this.#jobs.get(jobId) !== undefined) return true
     if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec) || !this.#hasModuleFor(spec)) return false
-    this.#jobs.launch(jobId, jobOf(spec), { hasRemoteCaller: true })
+    this.#jobs.launch(jobId, withCounts(jobOf(spec), reducers), { hasRemoteCaller: true })
     return true
   }
 

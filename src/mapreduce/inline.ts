@@ -22,8 +22,8 @@ import { type TaskId, taskName } from './coordinator/task-state.js'
 import { sourceOfSplit, targetOf } from './coordinator/task-work.js'
 import { failureOf } from './plan/input-position.js'
 import { mapsByShard, type StoreWithPlacement } from './plan/placement.js'
-import { planInput } from './plan/plan-input.js'
-import { type InputPlan, type Split, stageOf } from './plan/splits.js'
+import { type JobPlan, planInput } from './plan/plan-input.js'
+import { type Split, stageOf } from './plan/splits.js'
 import { Sampling } from './shuffle/key-ranges.js'
 import { runChainedTask } from './task/chained-task.js'
 import { toFailure } from './task/failure.js'
@@ -42,15 +42,14 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     stagesOf(checked).map(async (stage, at) => {
       const job = await loadJob(referenceTo(context.jobs, stage).url, stage.job)
       const byShards = at === 0 && sourcesOf(checked.input).length > 0 && mapsByShard(context)
-      const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
-      return { job, params: bytesToValue(stage.params), byShards, parts }
+      return { job, params: bytesToValue(stage.params), byShards, parts: [] as ReduceRun[][] }
     }),
   )
   const first = stages[0]!
   const last = stages.at(-1)!
   checkViews(checked, { ...(await describeViews(first.job)), writes: (await describeViews(last.job)).writes })
   const sink = context.makeSink(last.job.keys ?? 'text')
-  let plan: InputPlan | undefined
+  let plan: JobPlan | undefined
   let committed = false
   /** Runs one task, and produces the same events and the same error as a cluster would. */
   const runAttempt = async <T>(task: TaskId, run: () => Promise<T>, split?: Split): Promise<T> => {
@@ -83,7 +82,9 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       byShards: first.byShards,
       signal,
     })
-    emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
+    for (const [at, length] of plan.reducers.entries()) stages[at]!.parts = Array.from({ length }, () => [])
+    const reducers = last.parts.length
+    emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers })
     const waiting: Split[] = [...plan.splits]
     const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
     // A built-in job keeps nothing of its input, and a new buffer for each split would cause full garbage collections.
@@ -116,8 +117,8 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     let splitPoints: readonly Uint8Array[] | undefined
     while (waiting.length > 0) {
       const stage = stages[stageOf(waiting[0]!)]!
-      if (stage === last && last.job.sorted && checked.reducers > 1 && splitPoints === undefined) {
-        const sampling = new Sampling(waiting.length, checked.reducers)
+      if (stage === last && last.job.sorted && reducers > 1 && splitPoints === undefined) {
+        const sampling = new Sampling(waiting.length, reducers)
         for (const [at, split] of waiting.entries())
           if (sampling.wants(at))
             splitPoints = sampling.add(at, (await mapSplit(maps + at, split, [])).result.sample ?? [])
@@ -151,7 +152,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       else await moveFile(result.output.path, path)
       await sink.accept(part, path, { bytes: result.length, pairs: result.pairs, checksum: result.checksum }, signal)
       stats.addReduce(totalsOf(result, bytesOf(runs)), result.length)
-      progress.emitProgress('reduce', part + 1, checked.reducers)
+      progress.emitProgress('reduce', part + 1, reducers)
     }
     await plan.check?.()
     stats.checkFindings(jobId)
@@ -159,7 +160,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     committed = true
     stats.addWarningsOf(plan)
     stats.addWarningsOf(sink)
-    return progress.result(output, maps)
+    return progress.result(output, maps, reducers)
   } finally {
     await plan?.close()
     if (!committed) await sink.abort()

@@ -21,6 +21,7 @@ import type { JobContext } from './coordinator/coordinator-options.js'
 import { createSink } from './create-sink.js'
 import { runInline } from './inline.js'
 import { checkScheme, ObjectAccess } from './objects/object-access.js'
+import { countsOf } from './plan/reduce-tasks.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
@@ -69,7 +70,7 @@ export class JobDispatcher {
     // A member is among its own peers, and a client is not.
     const isClient = others.length > 0 && others.length === peers().length
     if (run.record === undefined && isClient && canRunAnywhere(spec)) {
-      const address = await handOverJob(this.#context, { jobId, spec }, others, stop.signal)
+      const address = await handOverJob(this.#context, { jobId, spec, reducers: countsOf(job) }, others, stop.signal)
       if (address !== undefined) return this.#follow(jobId, events, stop, address)
     }
 
@@ -146,7 +147,9 @@ export class JobDispatcher {
     const stopWaiting = this.#whenClosed(onMoved)
     if (run.record !== undefined) run.record.onMoved = onMoved
     const record =
-      run.record ?? (spec && JobRecord.begin(recordOptionsOf(this.#context, jobId, this.#jobs.closing), spec, onMoved))
+      run.record ??
+      (spec &&
+        JobRecord.begin(recordOptionsOf(this.#context, jobId, this.#jobs.closing), spec, onMoved, countsOf(run.job)))
     const coordinator = new Coordinator({
       ...this.#contextOf(run, record, moved.signal),
       record,

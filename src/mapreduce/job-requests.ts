@@ -28,8 +28,8 @@ export function serveJobRequests(
 ): void {
   const limitWait = (onTimeout: () => void) => runtime.schedule(followWaitMs, onTimeout)
   messenger.handle(RecordMethod.start, async (_from, payload) => {
-    const { jobId, spec } = startRequest.decode(payload)
-    return startReply.encode({ isAccepted: incoming.acceptHandover(jobId, spec) })
+    const { jobId, spec, reducers } = startRequest.decode(payload)
+    return startReply.encode({ isAccepted: incoming.acceptHandover(jobId, spec, reducers) })
   })
   messenger.handle(RecordMethod.follow, async (_from, payload) => {
     const { jobId, seen } = followRequest.decode(payload)

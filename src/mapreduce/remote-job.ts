@@ -21,10 +21,10 @@ import {
   eventsRequest,
   followReply,
   followRequest,
-  type JobSpec,
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
+import { isFromLastRelease } from './protocol/task-messages.js'
 import { encodeError, readOutcome, withJob } from './record/job-outcome.js'
 import { describeNeeds } from './record/job-reach.js'
 import { JobRecord, type OrphanedJob, readRecord } from './record/job-record.js'
@@ -46,15 +46,18 @@ export const unknownJob = (jobId: string) =>
 /** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
 export async function handOverJob(
   { messenger, timing }: RunnerContext,
-  job: { readonly jobId: string; readonly spec: JobSpec },
+  job: Parameters<typeof startRequest.encode>[0],
   nodes: readonly PeerAddress[],
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  const payload = startRequest.encode(job)
   for (const { address } of nodes) {
+    // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
+    const start = (request: typeof job) =>
+      messenger.request(address, RecordMethod.start, startRequest.encode(request), { timeoutMs: timing.nodeTimeoutMs })
     try {
-      // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
-      const reply = await messenger.request(address, RecordMethod.start, payload, { timeoutMs: timing.nodeTimeoutMs })
+      const reply = await start(job).catch((error) =>
+        isFromLastRelease(error) ? start({ ...job, reducers: undefined }) : Promise.reject(error),
+      )
       if (startReply.decode(reply).isAccepted) return address
     } catch {
       // The node is unreachable or overloaded. If it has started the job anyway, only one node gets the job's record.

@@ -26,6 +26,7 @@ import type { FolderOutput } from '../mapreduce/api/output.js'
 import { DirectorySink } from '../mapreduce/output/directory-sink.js'
 import type { Sink } from '../mapreduce/output/sink.js'
 import { checkReadingOptions } from '../mapreduce/plan/plan-files.js'
+import { chooseCounts } from '../mapreduce/plan/reduce-tasks.js'
 import { loadJob } from '../mapreduce/task/run-task.js'
 import { coordinatorDirectory, nodeDirectoryOf } from '../mapreduce/worker/job-directories.js'
 import { bundleJob } from './bundle.js'
@@ -79,10 +80,10 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
   const stopListening = whenAborted(signal, () => driver.channel.close(signal.reason))
   let keepsLog = options.logPath !== undefined
   try {
-    const { output, maps } = await runJob({ ...options, job, jobId, bundle, driver, progress })
+    const { output, maps, reducers } = await runJob({ ...options, job, jobId, bundle, driver, progress })
     // The driver reports its last tasks before it ends.
     await driver.close()
-    return progress.stats.result(jobId, output, maps, job.reducers, progress.elapsedMs)
+    return progress.stats.result(jobId, output, maps, reducers, progress.elapsedMs)
   } catch (thrown) {
     const error = thrown instanceof JavaError ? await driver.explain(thrown) : thrown
     if (signal.aborted || error instanceof InvalidArgumentError || error instanceof OutputExistsError) throw error
@@ -126,7 +127,7 @@ interface Run extends SparkOptions {
 async function runJob({ job, jobId, driver, progress, directory, url, signal, ...options }: Run) {
   const { channel } = driver
   const { paths, encoding, csv, inputFormat } = job.input
-  const { splitBytes, reducers, skipBadRecords } = job
+  const { splitBytes, skipBadRecords } = job
   const definition = await loadJob(url.href, job.job)
   const records = recordsOf(definition.input, 'files')
   const reading = { encoding, csv, inputFormat }
@@ -156,7 +157,7 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
       reading,
       fileCount: files.length,
       splitBytes,
-      reducers,
+      reducers: job.reducers,
       skipBadRecords,
       format: sink.format,
       partsDirectory,
@@ -164,6 +165,8 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
     }
     const stages = new Stages(driver, settings, progress)
     const splits = await stages.plan(files)
+    const reducers = chooseCounts(job, splits.length)[0]!
+    stages.useReducers(reducers)
     if (definition.sorted && reducers > 1) await stages.sample(splits)
     const maps = await stages.map(splits)
     progress.stats.checkSkipped(job, jobId)
@@ -173,7 +176,7 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
     signal.throwIfAborted()
     const output = await sink.commit(signal)
     progress.stats.addWarningsOf(sink)
-    return { output, maps }
+    return { output, maps, reducers }
   } catch (error) {
     await sink.abort()
     // The driver may have crashed.

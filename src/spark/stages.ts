@@ -41,6 +41,10 @@ export class Stages {
     return groups.all.map((pieces, index) => ({ index, pieces }))
   }
 
+  useReducers(reducers: number): void {
+    this.#settings = { ...this.#settings, reducers }
+  }
+
   /** Chooses the key ranges of a sorted job. */
   async sample(splits: readonly PlannedSplit[]): Promise<void> {
     const sampled = sampledMaps(splits.length).map((index) => splits[index]!)

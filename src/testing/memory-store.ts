@@ -1,8 +1,8 @@
 /**
  * `openMemory` gives an application's tests a store in memory with a clock that they control. It combines ModelKV, the
- * product's locks and a ManualClock.
+ * product's locks and job runner, and a ManualClock.
  *
- * Invariant: all connections of one store share its data and its clock, and nothing else.
+ * Invariant: all connections of one store share its data, its clock and its jobs, and nothing else.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
@@ -11,11 +11,18 @@ import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { setRuntimeOf } from '../base/runtime.js'
+import type { WaitOptions } from '../kv/kv.js'
 import { limitsOf, type WriteLimits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
 import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
+import type { JobHandle } from '../mapreduce/api/job-handle.js'
+import type { JobOptions } from '../mapreduce/api/job-options.js'
+import type { JobSummary } from '../mapreduce/api/job-result.js'
+import type { JobOutput } from '../mapreduce/api/output.js'
+import type { JobName, NeededParams } from '../mapreduce/api/registered-jobs.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { ManualClock } from './manual-clock.js'
+import { keptAlive, MemoryJobs } from './memory-jobs.js'
 import { ModelKV } from './model-kv.js'
 import { ModelStore } from './model-store.js'
 import { testingShapes } from './option-shapes.js'
@@ -33,6 +40,10 @@ export interface MemoryOptions {
   readonly requestTimeoutMs?: number | undefined
   /** Options for `store.locks`, such as the lease duration and the key prefix. */
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
+  /** The URL of the module of each MapReduce job, by its name, as for `open`. Default: only the built-in jobs. */
+  readonly jobs?: Readonly<Record<string, URL>> | undefined
+  /** The number of tasks that run at a time, each in a child process. Default: as for `open`. */
+  readonly workers?: number | undefined
 }
 
 /**
@@ -48,34 +59,45 @@ export interface MemoryOptions {
  */
 export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise<MemoryStore> {
   checkSurplus('openMemory', 1, arguments)
-  const options = takeOptions(testingShapes.memory, rawOptions)
+  const { jobs, workers, ...options } = takeOptions(testingShapes.memory, rawOptions)
   const { shards, requestTimeoutMs = 0 } = options
   checkTimeout('requestTimeoutMs', requestTimeoutMs)
   // Building a map validates the number of shards.
   if (shards !== undefined) makeClusterMap({ nodes: [{ id: 'any', address: 'any' }], groups: 1, shards })
-  return new MemoryStore(options, new ModelStore(), new ManualClock())
+  const [store, clock] = [new ModelStore(), new ManualClock()]
+  const { locks, limits, ...settings } = options
+  const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
+  const connect = (): ModelKV => {
+    const model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
+    setRuntimeOf(model, clock)
+    return model
+  }
+  return new MemoryStore({ connect, clock, locks, jobs: new MemoryJobs({ jobs, workers }, connect) })
 }
 
-/** One connection to a store in memory, with the `kv` and the locks of a node. Create one with `openMemory`. */
+/** What the connections of a store share. */
+interface Shared extends Pick<MemoryOptions, 'locks'> {
+  readonly connect: () => ModelKV
+  readonly clock: ManualClock
+  readonly jobs: MemoryJobs
+}
+
+/** One connection to a store in memory, with the `kv`, the locks and the jobs of a node. Create one with `openMemory`. */
 export class MemoryStore {
   /** The key-value store, with the same interface as `node.kv`. Queues and locks on it use the store's clock. */
   readonly kv: Store
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
-  readonly #options: MemoryOptions
+  readonly #shared: Shared
   readonly #model: ModelKV
-  readonly #clock: ManualClock
 
   /** @internal */
-  constructor(options: MemoryOptions, store: ModelStore, clock: ManualClock) {
-    const { limits, locks, ...settings } = options
-    this.#options = options
-    this.#clock = clock
-    const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
-    this.#model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
-    setRuntimeOf(this.#model, clock)
+  constructor(shared: Shared) {
+    this.#shared = shared
+    this.#model = shared.connect()
     this.kv = this.#model
-    this.locks = createLocks(this.kv, locks)
+    this.locks = createLocks(this.kv, shared.locks)
+    shared.jobs.addUser(this)
   }
 
   /** Returns the lock with this name. See `Node.lock`. */
@@ -84,10 +106,37 @@ export class MemoryStore {
   }
 
   /**
+   * Runs a MapReduce job as a local store does: in real time, and in child processes unless its `engine` is `'inline'`.
+   * The job belongs to the store, so it continues until the last connection is closed. See `Node.mapReduce`.
+   *
+   * @example
+   * await using store = await openMemory()
+   * const job = store.mapReduce({ job: 'word-count', input: fromItems(['tea', 'tea']), output: toArray() })
+   * console.log((await job.result()).output.pairs) // [ [ 'tea', 2 ] ]
+   * @throws InvalidArgumentError if an option is invalid.
+   * @throws ClosedError if this connection is closed.
+   */
+  mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
+    options: JobOptions<Output, Name> & NeededParams<Name>,
+  ): JobHandle<Output> {
+    return keptAlive(this.#shared.jobs.runnerFor(this).run(options))
+  }
+
+  /** Returns a handle for a job that any connection has started. See `Node.job`. */
+  job(jobId: string): JobHandle {
+    return keptAlive(this.#shared.jobs.runnerFor(this).job(jobId))
+  }
+
+  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Node.jobs`. */
+  async jobs(options?: WaitOptions): Promise<JobSummary[]> {
+    return this.#shared.jobs.runnerFor(this).jobs(options)
+  }
+
+  /**
    * Returns the time of the store's clock, in milliseconds since 1970. It starts at the real time. Pass this function
    * to code that would otherwise call `Date.now()`.
    */
-  readonly now = (): number => this.#clock.wallClockMs()
+  readonly now = (): number => this.#shared.clock.wallClockMs()
 
   /**
    * Moves the clock of all connections forward by `durationMs` milliseconds. Keys expire, leases are renewed or lost,
@@ -101,7 +150,7 @@ export class MemoryStore {
       throw new InvalidArgumentError(
         `Expected \`durationMs\` to be a finite number from 0, got ${describe(durationMs)}`,
       )
-    await this.#clock.advance(durationMs)
+    await this.#shared.clock.advance(durationMs)
   }
 
   /**
@@ -109,7 +158,7 @@ export class MemoryStore {
    * locks and leases, and is closed separately.
    */
   connect(): MemoryStore {
-    return new MemoryStore(this.#options, this.#model.store, this.#clock)
+    return new MemoryStore(this.#shared)
   }
 
   /**
@@ -134,13 +183,14 @@ export class MemoryStore {
 
   /**
    * Releases the locks of this connection, and closes it. Pending calls reject with ClosedError or OutcomeUnknownError.
-   * A store holds no files or real timers, so one that stays open does not keep the process alive.
+   * Closing the last connection cancels the store's jobs, and removes their files. A store that stays open keeps the
+   * process alive only while a job runs.
    */
   async close(): Promise<void> {
     // This sends the releases. Their responses must not be awaited, because a connection that is cut off gets none.
     const closing = this.locks.close()
     this.#model.close()
-    await closing
+    await Promise.all([closing, this.#shared.jobs.removeUser(this)])
   }
 
   [Symbol.asyncDispose](): Promise<void> {

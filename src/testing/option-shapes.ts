@@ -15,7 +15,14 @@ const modelFaults = shape({
 const suite = shape({ describe: callback, it: callback, name: string, manifest: record, create: callback })
 
 export const testingShapes = {
-  memory: shape({ shards: number, limits: nested(writeLimits), requestTimeoutMs: number, locks: nested(lockSettings) }),
+  memory: shape({
+    shards: number,
+    limits: nested(writeLimits),
+    requestTimeoutMs: number,
+    locks: nested(lockSettings),
+    jobs: record,
+    workers: number,
+  }),
   model: shape({
     ...writeLimits,
     runtime,

@@ -77,7 +77,10 @@ export class Filter {
       if (!findings.add(name)) this.#report(counterLine(name, sum))
     const { error, warnings } = findings
     if (error !== undefined && !isSparse)
-      throw new InvalidArgumentError(`${error}; if the input is only a part, and the whole is correct, set --sparse`, 'TASK_FAILED')
+      throw new InvalidArgumentError(
+        `${error}; if the input is only a part, and the whole is correct, set --sparse`,
+        'TASK_FAILED',
+      )
     for (const warning of warnings) this.warn(warning)
     return 0
   }

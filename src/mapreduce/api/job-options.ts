@@ -33,8 +33,8 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
    */
   readonly params?: ParamsOf<Name> | undefined
   /**
-   * The number of reduce tasks, and so of parts in the output. Default: 8. The default does not depend on the size of
-   * the cluster, so a job produces the same parts wherever it runs.
+   * The number of reduce tasks, and so of parts in the output. Default: one for each map task that the input is
+   * divided into at the start, and at most 8.
    */
   readonly reducers?: number | undefined
   /** The approximate input size of one map task, in bytes. Default: 8 MiB. */
@@ -104,6 +104,8 @@ export interface Stage {
   readonly job: string
   readonly params: Uint8Array
   readonly reducers: number
+  /** Whether the caller has named no number, so that `reducers` is only an upper bound (plan/reduce-tasks.ts). */
+  readonly isSized?: boolean
 }
 
 /** The validated options, with defaults applied. */
@@ -155,7 +157,12 @@ function checkStage({ job, params: value, reducers }: FromJobOptions<string>): S
   } catch (cause) {
     throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }
-  return { job, params, reducers: checkInteger('reducers', reducers, 8, 1, limits.maxReducers) }
+  return {
+    job,
+    params,
+    reducers: checkInteger('reducers', reducers, 8, 1, limits.maxReducers),
+    isSized: reducers === undefined,
+  }
 }
 
 function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOptions, 'before' | 'input'> {

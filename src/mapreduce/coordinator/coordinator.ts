@@ -28,9 +28,10 @@ import type { OutputResult } from '../api/output.js'
 import { placeMarker, removeMarker } from '../output/job-marker.js'
 import type { Sink } from '../output/sink.js'
 import { mapsByShard } from '../plan/placement.js'
-import { planInput } from '../plan/plan-input.js'
+import { type JobPlan, planInput } from '../plan/plan-input.js'
+import { withCounts } from '../plan/reduce-tasks.js'
 import { digestOf } from '../plan/split-files.js'
-import type { InputPlan, Split, SplitFiles } from '../plan/splits.js'
+import type { Split, SplitFiles } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
 import { endRequest, type Outcome, type Report } from '../protocol/task-messages.js'
 import { encodeError, encodeRejection, encodeResult, withJob } from '../record/job-outcome.js'
@@ -77,7 +78,7 @@ export class Coordinator {
   #fail: (error: unknown) => void = () => {}
   /** The sink, until its output is committed. */
   #sink: Sink | undefined
-  #plan: (InputPlan & { readonly records: RecordKind }) | undefined
+  #plan: (JobPlan & { readonly records: RecordKind }) | undefined
   #execution: Execution | undefined
   readonly #loop: ControlLoop
 
@@ -193,7 +194,7 @@ export class Coordinator {
     this.#progress.stats.addWarningsOf(planned.plan)
     this.#progress.stats.addWarningsOf(sink)
     this.#sink = undefined
-    return this.#progress.result(output, planned.table.maps.length)
+    return this.#progress.result(output, planned.table.maps.length, planned.job.reducers)
   }
 
   /** The local directory of the output, if another coordinator may have to recognize it. */
@@ -305,10 +306,12 @@ export class Coordinator {
     }
     if (this.#plan !== undefined && this.#plan.records !== records)
       throw new JobFailedError(jobChangedCode, 'The new version of the job has another `input`: run it again', jobId)
-    const plan = this.#plan ?? { ...(await planInput(this.#options, planOptions, this.#recovery?.plan)), records }
+    const context = { ...this.#options, job: withCounts(job, record?.history.reducers) }
+    const plan = this.#plan ?? { ...(await planInput(context, planOptions, this.#recovery?.plan)), records }
     this.#plan = plan
     signal.throwIfAborted()
-    const planned = new PlannedJob(this.#options, {
+    const sized = { ...this.#options, job: withCounts(job, plan.reducers) }
+    const planned = new PlannedJob(sized, {
       plan,
       records,
       output: sink.format,
@@ -317,6 +320,7 @@ export class Coordinator {
       splitPoints: this.#recovery?.splitPoints,
     })
     if (record !== undefined && this.#recovery?.plan === undefined) {
+      record.note({ reducers: plan.reducers })
       record.append({ ...describePlan(plan), elapsedMs: this.#progress.elapsedMs })
       // The next coordinator can use finished tasks only if it has their plan.
       if (plan.snapshot !== undefined) await this.#flush()
@@ -370,7 +374,8 @@ export class Coordinator {
     for (const outcome of outcomes.values()) this.#progress.count(outcome)
     // Only this journal is certainly complete.
     if (this.isWriting) this.#addWarnings()
-    return this.#progress.result(output, maps)
+    const { job, record } = this.#options
+    return this.#progress.result(output, maps, withCounts(job, record?.history.reducers).reducers)
   }
 
   /**

@@ -83,8 +83,8 @@ export class JobProgress {
     this.#context.emit({ type: 'progress', phase, done, total, bytes, elapsedMs: this.#msSince(this.#startedMs) })
   }
 
-  result(output: OutputResult, maps: number): JobResult {
+  result(output: OutputResult, maps: number, reducers: number): JobResult {
     const { jobId, job } = this.#context
-    return this.stats.result(job.id ?? jobId, output, maps, job.reducers, this.#msSince(this.#startedMs))
+    return this.stats.result(job.id ?? jobId, output, maps, reducers, this.#msSince(this.#startedMs))
   }
 }

@@ -92,7 +92,7 @@ export class ReportHandler {
     const attempt = (task.speculative?.number === number ? task.speculative : task.current) as ScheduledAttempt
     // A duplicate, sent because the first response was lost. The output is still needed.
     if (task.state !== 'running' || attempt.isReported) return 'accepted'
-    checkOutcome(task, outcome, jobOfTask(options.job, task).reducers)
+    checkOutcome(task, outcome, jobOfTask(this.#context.planned.job, task).reducers)
     attempt.isReported = true
     progress.taskStarted(task, attempt)
     switch (outcome.kind) {

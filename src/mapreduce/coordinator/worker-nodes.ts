@@ -13,12 +13,19 @@
 import { isDeepStrictEqual } from 'node:util'
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
-import { QuorateError } from '../../base/errors.js'
+import { QuorateError, RefusedError } from '../../base/errors.js'
+import { protocol } from '../../base/protocol.js'
 import { JobFailedError } from '../api/errors.js'
 import { stagesOf } from '../api/job-options.js'
 import type { PeerAddress } from '../api/runner-context.js'
 import { Method } from '../protocol/methods.js'
-import { describeReply, describeRequest, heartbeatReply, heartbeatRequest } from '../protocol/task-messages.js'
+import {
+  describeReply,
+  describeRequest,
+  heartbeatReply,
+  heartbeatRequest,
+  isFromLastRelease,
+} from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
@@ -173,7 +180,7 @@ export class WorkerNodes {
     // The response may have to wait for a task process to load the job.
     const requestOptions = { timeoutMs: timing.nodeTimeoutMs * 2 }
     const request = async (job: string) => {
-      const payload = describeRequest.encode({ job, isDetailed: true })
+      const payload = describeRequest.encode({ job, protocolVersion: protocol.latest })
       return describeReply.decode(await messenger.request(address, Method.describe, payload, requestOptions))
     }
     const first = await request(jobs[0]!)
@@ -214,6 +221,9 @@ export class WorkerNodes {
         const message =
           'A client with restricted permissions cannot run jobs on the cluster: use the credentials of a node'
         node.loadError = new JobFailedError('NO_WORKERS', message, this.#options.jobId)
+      } else if (isFromLastRelease(error)) {
+        const message = `No node of this release has the job, and node ${node.id} runs an earlier one: upgrade a node that has the job`
+        node.loadError = new RefusedError('WRONG_PROTOCOL', message)
       } else if (isInvalid(error)) node.loadError = error
       else return
       node.state = 'unsuitable'
@@ -223,8 +233,10 @@ export class WorkerNodes {
   #admits(description: JobDescription): boolean {
     if (this.#description !== undefined) return isDeepStrictEqual(description, this.#description)
     const { record } = this.#options
-    const { version = '' } = description
-    if (version !== (record?.history.version ?? version)) return false
+    const { version } = description
+    // A journal without a version is from a release that recorded none.
+    if (version !== record?.history.version && (record?.history.version ?? record?.journal[0]) !== undefined)
+      return false
     this.#description = description
     record?.note({ version })
     return true

@@ -16,6 +16,7 @@ import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
 import { planRanges } from './plan-ranges.js'
+import { chooseCounts } from './reduce-tasks.js'
 import type { EarlierPlan, InputPlan, PartSplit, PlanOptions } from './splits.js'
 
 interface PlanContext extends RunnerContext {
@@ -24,12 +25,16 @@ interface PlanContext extends RunnerContext {
   readonly directory: string
 }
 
-export async function planInput(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
+/** `reducers` has the number of reduce tasks for each job of the chain. */
+export type JobPlan = InputPlan & { readonly reducers: readonly number[] }
+
+export async function planInput(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<JobPlan> {
   const plan = await planSource(context, { ...options, skipBadRecords: context.job.skipBadRecords }, earlier)
-  const parts = context.job.before.flatMap(({ reducers }, at) =>
-    Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
-  )
-  return { ...plan, splits: [...plan.splits, ...parts] }
+  const reducers = chooseCounts(context.job, plan.splits.length)
+  const parts = reducers
+    .slice(0, -1)
+    .flatMap((length, at) => Array.from({ length }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })))
+  return { ...plan, splits: [...plan.splits, ...parts], reducers }
 }
 
 async function planSource(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {

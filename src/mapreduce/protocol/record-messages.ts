@@ -190,7 +190,10 @@ export const copyRequest = new Message(
 export type CopyRequest = Parameters<typeof copyRequest.encode>[0]
 export const copyReply = new Message('copy reply', fields({ isStored: flag }))
 
-export const startRequest = new Message('start', fields({ jobId, spec }), 200_000)
+/** The number of reduce tasks for each job of a chain, where it is known (plan/reduce-tasks.ts). */
+export const reducerCounts = list(optional(integer(1, limits.maxReducers)), limits.maxStages)
+
+export const startRequest = new Message('start', fields({ jobId, spec, reducers: trailing(reducerCounts) }), 200_000)
 /** `isAccepted` says whether the node now coordinates the job. */
 export const startReply = new Message('start reply', fields({ isAccepted: flag }))
 

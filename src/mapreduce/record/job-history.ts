@@ -8,7 +8,7 @@
  */
 import type { AttemptRecord } from '../api/errors.js'
 import { limits } from '../api/limits.js'
-import type { JournalEntry } from '../protocol/record-messages.js'
+import { type JournalEntry, reducerCounts } from '../protocol/record-messages.js'
 import { attempt, jobName, jobVersion, nodeId, taskId } from '../protocol/task-messages.js'
 import {
   choice,
@@ -57,7 +57,10 @@ const run = fields({
   restarts: trailing(list(text(maxTextLength), 1000)),
 })
 export const runMessage = new Message('job run', run, 2000)
-export type JobHistory = Shaped<typeof history> & Shaped<typeof run>
+/** This field is in a third key, which 0.4.0 neither writes nor reads. Without it, the job's options have the numbers. */
+const tasks = fields({ reducers: trailing(reducerCounts) })
+export const tasksMessage = new Message('job tasks', tasks)
+export type JobHistory = Shaped<typeof history> & Shaped<typeof run> & Shaped<typeof tasks>
 export const historyMessage = new Message('job history', history, 2000)
 
 export const emptyHistory: JobHistory = {

@@ -6,6 +6,7 @@
  *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
  *     quorate/job/{id}/history    the failed attempts, and the deaths of coordinators (job-history.ts)
  *     quorate/job/{id}/run        the version of the job, and why it has started over
+ *     quorate/job/{id}/tasks      the number of reduce tasks, or that the plan has yet to choose it
  *     quorate/job/{id}/marked     exists if the output directory has a marker (output/job-marker.ts)
  *     quorate/job/{id}/end        the job's result or error
  *
@@ -31,7 +32,7 @@ import {
   specMessage,
 } from '../protocol/record-messages.js'
 import { storeRetry } from '../util/store-retry.js'
-import { emptyHistory, historyMessage, type JobHistory, runMessage, withDeath } from './job-history.js'
+import { emptyHistory, historyMessage, type JobHistory, runMessage, tasksMessage, withDeath } from './job-history.js'
 
 const dayMs = 86_400_000
 /** A detached job waits a week for a node. The eighth day covers keys that were last rewritten a day earlier. */
@@ -43,7 +44,7 @@ const pieceBytes = 64 * 1024
 const refreshBytes = 512 * 1024
 
 export type RecordKey =
-  'claim' | 'options' | 'history' | 'run' | 'marked' | 'end' | `end/${number}` | `journal/${string}`
+  'claim' | 'options' | 'history' | 'run' | 'tasks' | 'marked' | 'end' | `end/${number}` | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`
@@ -109,8 +110,14 @@ export class JobRecord {
   }
 
   /** Creates the record of a new job. The first write happens in the background. */
-  static begin(options: RecordOptions, spec: JobSpec, onMoved: () => void): JobRecord {
+  static begin(
+    options: RecordOptions,
+    spec: JobSpec,
+    onMoved: () => void,
+    reducers?: JobHistory['reducers'],
+  ): JobRecord {
     const record = new JobRecord(options, spec)
+    if (reducers !== undefined) record.note({ reducers })
     record.onMoved = onMoved
     void record.#write().catch(() => {})
     return record
@@ -142,9 +149,12 @@ export class JobRecord {
         writtenMs: Number.NEGATIVE_INFINITY,
       })
     }
-    const [stored, run] = await options.kv.getMany([record.#key('history'), record.#key('run')])
+    const [stored, run, tasks] = await options.kv.getMany(
+      (['history', 'run', 'tasks'] as const).map((name) => record.#key(name)),
+    )
     if (stored !== undefined) record.#history = historyMessage.decode(stored.value)
     if (run !== undefined) record.note(runMessage.decode(run.value))
+    if (tasks !== undefined) record.note(tasksMessage.decode(tasks.value))
     if (record.#history.releasedEpoch !== spec.epoch) record.note(withDeath(record.#history, record.journal))
     // The death is in the store before the job gets a chance to kill this node too.
     if (!(await record.#writeAsOwner([]))) return undefined
@@ -326,6 +336,7 @@ export class JobRecord {
       then.push(
         { put: this.#key('history'), value: historyMessage.encode(history), ttlMs: keepMs },
         { put: this.#key('run'), value: runMessage.encode(history), ttlMs: keepMs },
+        { put: this.#key('tasks'), value: tasksMessage.encode(history), ttlMs: keepMs },
       )
     const written: [Piece, number][] = []
     let bytes = 0
@@ -398,7 +409,15 @@ export class JobRecord {
     const ttlMs = timing.keepMs
     const [head, ...pieces] = end
     for (const [index, value] of pieces.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
-    const obsolete = ['claim', 'options', 'history', 'run', 'marked', ...this.#pieces.map(({ name }) => name)] as const
+    const obsolete = [
+      'claim',
+      'options',
+      'history',
+      'run',
+      'tasks',
+      'marked',
+      ...this.#pieces.map(({ name }) => name),
+    ] as const
     const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
     const ownerKey = this.#key('claim')

@@ -3,6 +3,7 @@ import PQueue from 'p-queue'
 import type { KV, WaitOptions } from '../../kv/kv.js'
 import type { JobSummary } from '../api/job-result.js'
 import { journalMessage } from '../protocol/record-messages.js'
+import { tasksMessage } from './job-history.js'
 import { summarizeOutcome } from './job-outcome.js'
 import { readRecord, recordedJobs, recordKey } from './job-record.js'
 
@@ -22,7 +23,9 @@ async function summarize(kv: KV, jobId: string, wait: WaitOptions): Promise<JobS
   const { owner, orphan, end } = await readRecord(kv, jobId, wait.signal, wait.timeoutMs)
   if (orphan === undefined) return end && summarizeOutcome(jobId, end)
   const { id = jobId, job, reducers, commit } = orphan.spec
-  const progress = await readProgress(kv, jobId, reducers, wait)
+  const tasks = await kv.get(recordKey(jobId, 'tasks'), wait)
+  const chosen = tasks && tasksMessage.decode(tasks.value).reducers?.at(-1)
+  const progress = await readProgress(kv, jobId, chosen ?? reducers, wait)
   const state = owner === undefined ? 'waiting' : commit ? 'writing' : 'running'
   return { jobId: id, job, state, coordinator: owner?.nodeId, progress }
 }

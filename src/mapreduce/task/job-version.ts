@@ -1,6 +1,7 @@
 /**
  * Computes the version of a job: a hash of its module, and of the files that it imports by a relative path. A built-in
- * job has the version of this package.
+ * job has the version of this package. The protocol version is part of the hash, so that a run never combines tasks that
+ * have read their input by the rules of different releases.
  *
  * Invariant: the version depends on the content of the files, but not on where they are or on their line endings.
  */
@@ -8,6 +9,7 @@ import { createHash } from 'node:crypto'
 import { readFile } from 'node:fs/promises'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { moduleUrl, packageFileUrl } from '../../base/package-files.js'
+import { protocol } from '../../base/protocol.js'
 
 /** A match in a comment or a string is harmless: it adds a file to the hash. */
 const relativeImport = /\b(?:from|import|require)[\s(]*['"](\.\.?\/[^'"\n]*)['"]/g
@@ -22,7 +24,7 @@ interface SourceFile {
 export type SourceCache = Map<string, Promise<SourceFile | undefined>>
 
 export async function versionOf(name: string, url: string, cache: SourceCache = new Map()): Promise<string> {
-  const hash = createHash('sha256').update(url.startsWith('file:') ? new URL(url).search : url)
+  const hash = createHash('sha256').update(`${protocol.latest} ${url.startsWith('file:') ? new URL(url).search : url}`)
   const urls = new Set([url])
   // The loop also visits the URLs that it adds, each of them once.
   for (const each of urls) {

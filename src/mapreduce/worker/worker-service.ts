@@ -15,6 +15,7 @@ import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
+import { protocol } from '../../base/protocol.js'
 import { backoff, pollUntil, retry } from '../../base/retry.js'
 import { copyBytes } from '../../base/values/byte-builder.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
@@ -151,11 +152,16 @@ export class WorkerService {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
 
-  async #describe({ job: name }: Parameters<typeof describeRequest.encode>[0]): Promise<Uint8Array> {
+  async #describe({ job: name, protocolVersion }: Parameters<typeof describeRequest.encode>[0]): Promise<Uint8Array> {
     this.#loop.signal.throwIfAborted()
     const { incarnation, workers, jobs } = this.#options
     if (workers === 0 || !Object.hasOwn(jobs, name))
       return describeReply.encode({ incarnation, workers, job: undefined })
+    if (protocolVersion !== protocol.latest)
+      throw new InvalidArgumentError(
+        'The nodes that have this job run another release of quorate than its coordinator: upgrade the process that starts the job',
+        'INVALID_JOB',
+      )
     // The files are read each time, because a deployment may replace them while the node runs.
     const version = await versionOf(name, jobs[name]!.href)
     const job = { ...(await this.#description(name, version)), version }
