@@ -5,7 +5,7 @@ import type { MemoryNetwork } from 'quorate/transport/memory'
 const rounds = 3
 
 /** The CPU time of this process and of its task processes, both running and ended. It needs Linux. */
-function cpuSecondsWithChildren(): number {
+export function cpuSecondsWithChildren(): number {
   const times = readdirSync('/proc').flatMap((pid) => {
     try {
       // After the name come the parent's id, and later the times of the process and of its ended children, in 10 ms.

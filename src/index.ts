@@ -98,12 +98,10 @@ export {
   JobHandle,
   OutputExistsError,
   openOutput,
-  outputHistory,
   parseNumber,
   toArray,
   toFolder,
   toKv,
-  undoOutput,
 } from './mapreduce/index.js'
 export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
 export { Node, type NodeEvents } from './node/node.js'

@@ -45,5 +45,4 @@ export const optionTable = {
   inspectQueue: wait,
   jobs: wait,
   sync: wait,
-  undoOutput: wait,
 }

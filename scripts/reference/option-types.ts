@@ -221,8 +221,6 @@ export interface MapReduce {
   toFolder: Argument<typeof q.toFolder, 1>
   /** `toKv` with a view */
   toView: q.ToViewOptions & q.DeletedRange
-  /** `undoOutput` and `outputHistory` */
-  undoOutput: q.WaitOptions
   /** `toKv` */
   toKv: Argument<typeof q.toKv, 0>
   /** `toArray` */

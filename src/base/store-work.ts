@@ -1,5 +1,5 @@
 /**
- * StoreWork lists the application's work that runs on one store: the functions of locks, queue workers and undos.
+ * StoreWork lists the application's work that runs on one store: the functions of locks, and queue workers.
  * Those layers know only the store's `kv`, so this is how a shutdown finds them. It also limits the pending calls.
  *
  * Invariants:
@@ -95,8 +95,6 @@ export class StoreWork {
   }
   readonly functions = new Set<LockFunction>()
   readonly workers = new Set<StoppableWorker>()
-  /** The number of running calls of `undoOutput`, which no other node would finish. */
-  undos = 0
   /** Woken when a function has ended, and when its lock is released. */
   readonly changes = new Waiters()
   /** Aborts when no more locks are granted. */

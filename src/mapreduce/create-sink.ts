@@ -23,7 +23,7 @@ interface SinkContext extends Omit<JobContext, 'makeSink' | 'emit'> {
 
 export function createSink(context: SinkContext, keys: 'text' | 'bytes'): Sink {
   const { jobId, record } = context
-  const { job, id, output } = context.job
+  const { job, output } = context.job
   const directory = join(context.directory, 'parts')
   switch (output.kind) {
     case 'folder': {
@@ -45,7 +45,7 @@ export function createSink(context: SinkContext, keys: 'text' | 'bytes'): Sink {
         if (output.declaration !== undefined || !needsModule(context.job)) return output.declaration
         return (await declaredViews(await loadJob(context.jobs[job]!.href, job), 'writes')).get(undefined)
       }
-      return new ViewSink(output, { ...context, names: { job, id }, directory, loadView })
+      return new ViewSink(output, { ...context, directory, loadView })
     }
   }
 }

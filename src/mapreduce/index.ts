@@ -71,14 +71,12 @@ export {
   type KvOutput,
   type KvResult,
   type OutputFile,
-  type OutputRecord,
   type PartInfo,
   type ResultOf,
   type ToViewOptions,
   toArray,
   toFolder,
   toKv,
-  type UndoResult,
   type ViewOutput,
   type ViewResult,
 } from './api/output.js'
@@ -99,4 +97,3 @@ export { OutputReader, type OutputScanOptions, openOutput } from './output/open-
 export { JobRunner, type JobStatus } from './runner.js'
 export type { JobRunnerOptions } from './runner-options.js'
 export type { DecimalMark } from './util/number-text.js'
-export { outputHistory, undoOutput } from './view-output/undo-functions.js'

@@ -226,8 +226,8 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Shuts down gracefully, and then closes. The readiness probe fails. Running requests of `server`, queue jobs,
-   * functions of locks and calls of `undoOutput` may finish, and queue workers take jobs until the requests have.
+   * Shuts down gracefully, and then closes. The readiness probe fails. Running requests of `server`, queue jobs
+   * and functions of locks may finish, and queue workers take jobs until the requests have.
    * Watches end without an error, but a load of `follow` and waits for locks reject with ClosedError. A member hands
    * over its leadership. Later calls share the first one's result.
    *

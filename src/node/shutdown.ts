@@ -40,7 +40,7 @@ export interface ShutdownOptions {
 
 /** The result of `shutdown`. */
 export interface ShutdownResult {
-  /** Whether all requests, queue jobs, functions of locks and calls of `undoOutput` ended in time, and the archive has their writes. */
+  /** Whether all requests, queue jobs and functions of locks ended in time, and the archive has their writes. */
   readonly finished: boolean
   /**
    * The number of requests of `server` that were not seen to finish, if there are any. `finished` is then false. Either
@@ -123,7 +123,7 @@ export class Shutdown {
     const unconfirmedRequests = await closing
     work.watching.abort(shuttingDown())
     work.granting.abort(shuttingDown())
-    await waitFor(work, runtime, () => signal.aborted || (work.functions.size === 0 && work.undos === 0))
+    await waitFor(work, runtime, () => signal.aborted || work.functions.size === 0)
     const finished = !signal.aborted
     client.endWatches()
     const untilMs = runtime.nowMs() + pendingCallsMs

@@ -47,6 +47,8 @@ export interface KvOutput {
   readonly prefix: KeyLike
   /** Whether an existing output is replaced. */
   readonly overwrite: boolean
+  /** Whether an output without pairs may replace one that has pairs. */
+  readonly allowEmpty?: boolean | undefined
 }
 
 /** The options of `toKv(view)`. */
@@ -54,11 +56,10 @@ export interface ToViewOptions {
   /** `merge` keeps the view's other keys, and `replace` deletes them. Required. */
   readonly mode: 'merge' | 'replace'
   /**
-   * How long the store keeps the values that the job overwrites or deletes, for `undoOutput`, in milliseconds. With 0,
-   * it keeps none. Later jobs may displace them sooner: a view keeps its latest 100 logs, within 64 MiB plus twice the
-   * size of the largest. Default: seven days.
+   * Lets `replace` delete keys although the job has no output. Without it, such a job fails with `OUTPUT_FAILED` and
+   * leaves the view unchanged, because a wrong input is the usual cause. Default: false.
    */
-  readonly keepUndoMs?: number | undefined
+  readonly allowEmpty?: boolean | undefined
 }
 
 /** An output to a view, created by `toKv`. */
@@ -128,13 +129,13 @@ export function toFolder(
 /**
  * Writes the output as ordinary keys of a view, with its codec and its indexes. The view is unchanged until the whole
  * output is computed and checked. It is then written in many transactions, and another node finishes that after a crash.
- * `undoOutput` reverses it.
+ * A permanent key that already has the right value is not written again.
  *
  * With a range as in `view.scan`, `replace` deletes only keys within it, and a key outside it fails the job.
  *
  * If the view has indexes, a schema or a custom codec, the job must declare it in `writes`, or it fails with
- * `INVALID_JOB`. It fails with `OUTPUT_FAILED` if it emits a key twice or would violate a unique index, and with
- * OutputExistsError while another job writes the view.
+ * `INVALID_JOB`. It fails with `OUTPUT_FAILED` if it emits a key twice, would violate a unique index, or would only
+ * delete keys without `allowEmpty`. It fails with OutputExistsError while another job writes the view.
  *
  * @throws InvalidArgumentError if `mode` is missing, if the view overlaps `quorate/`, or if `replace` has no range and the
  * view's prefix ends in a letter or digit.
@@ -152,10 +153,9 @@ export function toKv<Target extends AnyView>(
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
  *
- * Give the output a prefix of its own, because other keys there cause a warning. The job fails with OutputExistsError
- * while another job writes to the prefix, or if it holds an output and `overwrite` is not set.
- * The first output also fails if the application has keys of the form `PREFIXdata/`, 32 hexadecimal digits and `/`. If
- * the job emits a key twice, the later value is kept.
+ * The output needs a prefix of its own. The job fails with OutputExistsError if the prefix has other keys, while another
+ * job writes to it, or if it holds an output and `overwrite` is not set. It fails with `OUTPUT_FAILED` if it emits a key
+ * twice.
  *
  * @throws InvalidArgumentError if the prefix is empty.
  * @example
@@ -167,26 +167,28 @@ export function toKv(options: {
   readonly prefix: KeyLike
   /** Replaces an existing output. Default: false. */
   readonly overwrite?: boolean | undefined
+  /**
+   * Lets an output without pairs replace one that has pairs. Without it, such a job fails with `OUTPUT_FAILED`, and the
+   * earlier output stays. Default: false.
+   */
+  readonly allowEmpty?: boolean | undefined
 }): KvOutput
 export function toKv(
-  options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined },
+  options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined; allowEmpty?: boolean | undefined },
   viewOptions?: ToViewOptions,
-) {
+): KvOutput | ViewOutput {
   checkSurplus('toKv', 2, arguments)
   const declaration = declarationOf(options)
   if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
   if (viewOptions !== undefined) throw new InvalidArgumentError('toKv takes a second argument only after a view')
-  const { prefix, overwrite = false } = takeOptions(jobShapes.toKv, options)
+  const { prefix, overwrite = false, allowEmpty } = takeOptions(jobShapes.toKv, options)
   if (toBytes(prefix).length === 0)
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
-  return { kind: 'kv', prefix, overwrite }
+  return { kind: 'kv', prefix, overwrite, ...(allowEmpty && { allowEmpty }) }
 }
 
-/** Ten years, which is the longest time to live of a key. */
-const maxKeepUndoMs = 3650 * 86_400_000
-
 function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & ViewRange<unknown>): ViewOutput {
-  const { mode, keepUndoMs, ...bounds } = takeOptions(jobShapes.toView, options)
+  const { mode, allowEmpty, ...bounds } = takeOptions(jobShapes.toView, options)
   const { prefix } = declaration.format
   if (mode !== 'merge' && mode !== 'replace')
     throw new InvalidArgumentError(
@@ -194,13 +196,15 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
     )
   if ('quorate/'.startsWith(prefix) || prefix.startsWith('quorate/'))
     throw new InvalidArgumentError(`A job cannot write the view "${prefix}", which overlaps the store's own "quorate/"`)
-  if (keepUndoMs !== undefined && !(Number.isInteger(keepUndoMs) && keepUndoMs >= 0 && keepUndoMs <= maxKeepUndoMs))
-    throw new InvalidArgumentError(
-      `Expected \`keepUndoMs\` to be an integer from 0 to ${maxKeepUndoMs}, got ${keepUndoMs}`,
-    )
   const view = signatureOf(declaration, 'writes')
-  const undo = keepUndoMs === undefined ? {} : { keepUndoMs }
-  const output = { kind: 'view', prefix: toBytes(prefix), view, mode, ...undo, declaration } as const
+  const output = {
+    kind: 'view',
+    prefix: toBytes(prefix),
+    view,
+    mode,
+    ...(allowEmpty && { allowEmpty }),
+    declaration,
+  } as const
   if (mode === 'replace' && !setsOptions(bounds))
     declaration.format.checkWholeDeletion(`toKv(view, { mode: 'replace' })`)
   if (!setsOptions(bounds)) return output
@@ -275,37 +279,8 @@ export interface KvResult {
 export interface ViewResult {
   /** Identifies the kind of output. */
   readonly kind: 'view'
-  /** The number of keys that the job has written. */
+  /** The number of pairs in the output, including those that the view already had. */
   readonly pairs: number
-}
-
-/** A run of a job that has changed a view, as `outputHistory` lists it. */
-export interface OutputRecord {
-  /** The generated id of the run. */
-  readonly jobId: string
-  /** The `id` that the application gave the job, if any. */
-  readonly id: string | undefined
-  /** The name of the job. */
-  readonly job: string
-  /** When the job began to write the view, in Unix milliseconds by the clock of its coordinator. */
-  readonly timeMs: number
-  /** The number of keys that the view did not have before. */
-  readonly added: number
-  /** The number of keys that got a different value. */
-  readonly changed: number
-  /** The number of keys that `replace` deleted. */
-  readonly deleted: number
-}
-
-/** The result of `undoOutput`. */
-export interface UndoResult {
-  /** The number of keys that got their earlier value back, or were deleted because the job had added them. */
-  readonly restored: number
-  /**
-   * The number of keys that were left alone, because the application or a later job has given them another value, or
-   * because the view's indexes cannot read their earlier value. The log keeps those values for another undo.
-   */
-  readonly skipped: number
 }
 
 /** The result of `toArray`. */

@@ -160,6 +160,12 @@ export class KvSink implements Sink {
     const lock = this.#requireLock()
     const { kv, prefix, generation, runtime } = this.#lockOptions
     const previous = lock.previous?.generation
+    if (this.#pairs === 0 && lock.previous?.pairs && !this.#output.allowEmpty)
+      throw new JobFailedError(
+        'OUTPUT_FAILED',
+        `The job has no output, and would replace an output that has pairs: check its input, or pass \`allowEmpty: true\` to toKv. The output is unchanged`,
+        this.#jobId,
+      )
     try {
       await lock.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys }, signal)
     } catch (cause) {

@@ -87,14 +87,16 @@ const spec = fields({
   }),
   output: variants({
     folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json', 'csv')) }),
-    kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag }),
+    kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag, allowEmpty: trailing(flag) }),
     array: fields({ maxBytes: integer() }),
     view: fields({
       prefix: bytes(maxKeyBytes),
       view: viewSignature,
       mode: choice('merge', 'replace'),
       range: trailing(fields({ from: bytes(maxKeyBytes), to: optional(bytes(maxKeyBytes)) })),
+      /** Only 0.4.0 wrote this field, which is ignored. */
       keepUndoMs: trailing(integer()),
+      allowEmpty: trailing(flag),
     }),
   }),
   splitBytes: integer(1, limits.maxSplitBytes),

@@ -6,24 +6,23 @@
  *     quorate/job/view/HASH/JOB/PART.CHECKSUM/OFFSET   a piece of a staged part
  *
  * Invariants:
- * 1. The lock counts while its job has a coordinator or can get one. That of an undo has a lease, and always counts.
+ * 1. The lock counts while its job has a coordinator or can get one.
  * 2. Each coordinator of the job writes the lock again. Its new revision fences off the earlier coordinators.
+ * 3. Every piece has a time to live, so the parts of a job that no node ever continues do not stay forever.
  */
 import { createHash } from 'node:crypto'
 import { createReadStream } from 'node:fs'
+import { appendFile, writeFile } from 'node:fs/promises'
 import { asBuffer } from '../../base/bytes.js'
-import { UnavailableError } from '../../base/errors.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import type { Fence, Lease } from '../../kv/kv.js'
+import type { Fence } from '../../kv/kv.js'
 import { jobRecordPrefix } from '../../kv/reserved-keys.js'
 import { OutputExistsError } from '../api/errors.js'
 import type { PartInfo, ViewOutput } from '../api/output.js'
 import { detachedKeepMs, type JobRecord, readRecord } from '../record/job-record.js'
-import { pieceBytes, StoredFile } from './stored-file.js'
 import type { Retry } from './view-writer.js'
 
-/** The ids of jobs are hexadecimal, so they never start like this. */
-export const undoIdPrefix = 'undo-'
+const pieceBytes = 256 * 1024
 
 export class StagingArea {
   readonly #kv: ExtendedKV
@@ -47,9 +46,8 @@ export class StagingArea {
   /**
    * Takes the lock, and removes the parts of the job that had abandoned it, if any.
    * @throws OutputExistsError if another job is writing the view
-   * @throws UnavailableError while an undo is, so that the caller retries
    */
-  async lock(signal: AbortSignal, lease?: Lease): Promise<void> {
+  async lock(signal: AbortSignal): Promise<void> {
     let holder = this.#jobId
     const take = async (lock: { readonly value: Uint8Array } | undefined) => {
       // Without this job's record, other jobs would consider its lock abandoned.
@@ -58,13 +56,12 @@ export class StagingArea {
       if (holder !== this.#jobId) await this.#requireAbandoned(holder, signal)
       return this.#jobId
     }
-    const options = lease === undefined ? { signal, ttlMs: Number.POSITIVE_INFINITY } : { signal, lease }
+    const options = { signal, ttlMs: Number.POSITIVE_INFINITY }
     this.#lockRevision = (await this.#kv.update(this.#lockKey, take, options))!.revision
     if (holder !== this.#jobId) await this.#kv.clear({ prefix: this.#prefixOf(holder), signal })
   }
 
   async #requireAbandoned(holder: string, signal: AbortSignal): Promise<void> {
-    if (holder.startsWith(undoIdPrefix)) throw new UnavailableError('An undo is writing this view: wait for it')
     const { owner, orphan } = await readRecord(this.#kv, holder, signal)
     if (orphan === undefined) return
     const { id = holder, job, input } = orphan.spec
@@ -75,15 +72,24 @@ export class StagingArea {
 
   /** Copies a part from a file to the store. */
   async upload(part: number, info: PartInfo, path: string, maxValueBytes: number, retry: Retry): Promise<void> {
-    const chunks = createReadStream(path, { highWaterMark: pieceBytes })
-    // The expiry removes the pieces of a job that no node ever continues.
-    await this.#fileOf(part, info, retry).upload(chunks, maxValueBytes, 2 * detachedKeepMs)
+    const prefix = this.#prefixOfPart(part, info)
+    let offset = 0
+    for await (const piece of createReadStream(path, { highWaterMark: Math.min(pieceBytes, maxValueBytes) })) {
+      await retry((signal) => this.#kv.put(`${prefix}${offset}`, piece, { ttlMs: 2 * detachedKeepMs, signal }))
+      offset += piece.length
+    }
   }
 
   /** Copies a part from the store to a file. */
   async download(part: number, info: PartInfo, path: string, retry: Retry): Promise<void> {
-    if (!(await this.#fileOf(part, info, retry).download(info.bytes, path)))
-      throw new Error(`The staged output under ${jobRecordPrefix} was deleted`)
+    const prefix = this.#prefixOfPart(part, info)
+    await writeFile(path, '')
+    for (let offset = 0; offset < info.bytes;) {
+      const piece = await retry((signal) => this.#kv.get(`${prefix}${offset}`, { signal }))
+      if (piece === undefined) throw new Error(`The staged output under ${jobRecordPrefix} was deleted`)
+      await appendFile(path, piece.value)
+      offset += piece.value.length
+    }
   }
 
   /** Removes the staged parts and the lock, unless a later coordinator needs them. */
@@ -104,7 +110,7 @@ export class StagingArea {
   }
 
   /** The checksum keeps the pieces of different attempts apart. */
-  #fileOf(part: number, { checksum }: PartInfo, retry: Retry): StoredFile {
-    return new StoredFile(this.#kv, `${this.#prefixOf(this.#jobId)}${part}.${checksum}/`, retry)
+  #prefixOfPart(part: number, { checksum }: PartInfo): string {
+    return `${this.#prefixOf(this.#jobId)}${part}.${checksum}/`
   }
 }

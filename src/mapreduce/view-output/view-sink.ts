@@ -3,8 +3,7 @@
  * the store (staging-area.ts), from which any later coordinator can write them again.
  *
  * Invariants:
- * 1. The view is unchanged until the whole output is staged and checked, the undo log is stored (undo-logs.ts), and the
- *    job's record says `writing`.
+ * 1. The view is unchanged until the whole output is staged and checked, and the job's record says `writing`.
  * 2. From then on the job only moves forward: it ignores cancellation and time limits, and waits through outages.
  * 3. Every write to the view is fenced by the view's lock, which belongs to the latest coordinator of one job.
  */
@@ -12,28 +11,23 @@ import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
-import { sharedController } from '../../base/signals.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
 import { JobFailedError } from '../api/errors.js'
 import type { PartInfo, ViewOutput, ViewResult } from '../api/output.js'
 import type { StoreContext } from '../api/runner-context.js'
-import { readPairs } from '../output/pair-file.js'
+import { readPairBatches } from '../output/pair-file.js'
 import type { Sink } from '../output/sink.js'
 import type { JobRecord } from '../record/job-record.js'
 import { storeRetry } from '../util/store-retry.js'
 import { StagingArea } from './staging-area.js'
-import { UndoLogs } from './undo-logs.js'
-import { type Change, ViewWriter } from './view-writer.js'
+import { type OutputPair, ViewWriter } from './view-writer.js'
 
 const cleanupTimeoutMs = 10_000
-const defaultKeepUndoMs = 7 * 86_400_000
 
 interface ViewSinkOptions extends StoreContext {
   readonly jobId: string
-  /** The job's name, and the `id` that the application gave it. */
-  readonly names: { readonly job: string; readonly id: string | undefined }
   readonly directory: string
   /** Undefined for the inline engine. */
   readonly record: JobRecord | undefined
@@ -45,7 +39,6 @@ interface ViewSinkOptions extends StoreContext {
 
 export class ViewSink implements Sink {
   readonly format = 'pairs'
-  warnings: readonly string[] = []
   readonly #output: ViewOutput
   readonly #options: ViewSinkOptions
   readonly #kv: ExtendedKV
@@ -54,8 +47,6 @@ export class ViewSink implements Sink {
   readonly #parts = new Map<number, PartInfo & { readonly path?: string }>()
   /** It exists once `#open` has run. */
   #writer!: ViewWriter
-  /** Whether this coordinator may have stored an undo log, and has not yet decided to write the view. */
-  #hasUnusedLog = false
 
   constructor(output: ViewOutput, options: ViewSinkOptions) {
     this.#output = output
@@ -110,37 +101,23 @@ export class ViewSink implements Sink {
     try {
       if (isResumed) await this.#open(signal)
       await this.#writer.load(readOutput(await this.#partFiles(signal)), directory)
-      this.warnings = await this.#writer.findDoubts()
-      const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) => this.#retry(signal, step))
       if (!isResumed) {
-        await this.#saveUndoLog(logs)
+        await this.#writer.checkEmptyOutput()
         // This is the last moment at which the job can be cancelled (invariant 2).
         signal.throwIfAborted()
       }
       mayBeChanged = true
-      this.#hasUnusedLog = false
       await this.#recordCommitState('writing', signal)
-      await logs.prune(this.#staging.fence)
       await this.#writer.write(this.#staging.fence)
       await this.#recordCommitState('written', signal)
     } catch (cause) {
       moved?.throwIfAborted()
       if (!mayBeChanged) signal.throwIfAborted()
-      const state = mayBeChanged ? 'may hold a part of the output, so run the job again or undo it' : 'is unchanged'
+      const state = mayBeChanged ? 'may hold a part of the output, so run the job again' : 'is unchanged'
       throw new JobFailedError('OUTPUT_FAILED', `${messageOf(cause)}. The view ${state}`, jobId, {}, { cause })
     } finally {
       this.#writer?.close()
     }
-  }
-
-  async #saveUndoLog(logs: UndoLogs): Promise<void> {
-    const { keepUndoMs: keepMs = defaultKeepUndoMs } = this.#output
-    if (keepMs === 0) return
-    const { jobId, names, runtime } = this.#options
-    const { maxValueBytes } = await this.#writer.limits()
-    const { fence } = this.#staging
-    this.#hasUnusedLog = true
-    await logs.save(this.#writer.differences(), { jobId, ...names, runtime, fence, keepMs, maxValueBytes })
   }
 
   /** Returns the file of each part, and downloads the parts that an earlier coordinator has staged. */
@@ -160,20 +137,8 @@ export class ViewSink implements Sink {
     await this.#retry(signal, async () => record?.flush())
   }
 
-  async abort(): Promise<string[]> {
-    // A log that remains only takes space until it expires.
-    if (this.#hasUnusedLog) await this.#discardUndoLog().catch(() => {})
+  abort(): Promise<string[]> {
     return this.#cleanUp()
-  }
-
-  #discardUndoLog(): Promise<void> {
-    const { jobId, runtime } = this.#options
-    // The job's own signal may have aborted.
-    const { signal } = sharedController()
-    const logs = new UndoLogs(this.#kv, this.#output.prefix, (step) =>
-      retry({ ...storeRetry, runtime, timeoutMs: cleanupTimeoutMs }, () => step(signal)),
-    )
-    return logs.discard(jobId, this.#staging.fence)
   }
 
   /** Removes the job's files and its staging area. Resolves to a warning if the staging area remains. */
@@ -189,7 +154,8 @@ export class ViewSink implements Sink {
   }
 }
 
-async function* readOutput(paths: readonly string[]): AsyncGenerator<Change> {
+async function* readOutput(paths: readonly string[]): AsyncGenerator<OutputPair[]> {
   for (const path of paths)
-    for await (const { key, value } of readPairs(path)) yield { key, value: bytesToValue(value) as Uint8Array }
+    for await (const pairs of readPairBatches(path))
+      yield pairs.map(({ key, value }) => ({ key, value: bytesToValue(value) as Uint8Array }))
 }

@@ -1,12 +1,14 @@
 /**
- * ViewWriter checks the encoded output of a job or an undo, and writes it to a view in transactions that maintain its
- * indexes.
+ * ViewWriter checks the encoded output of a job, and writes its differences from a view in transactions that maintain
+ * the view's indexes.
  *
  * Invariants:
  * 1. `load` finds every reason for which the view would refuse the output, unless another writer adds one later.
- * 2. `write` may be interrupted and repeated. It first deletes the keys that must go or give up a unique index key, so
- *    the order of the puts cannot violate a unique index.
+ * 2. `write` may be interrupted and repeated, because it compares the output with the view as it is then. With a unique
+ *    index, it first deletes the keys that must go or give up an index key, so no order of the puts can violate it.
  * 3. Memory is bounded, because the output is sorted on disk and compared with the view in key order.
+ * 4. A key is skipped only if it has the output's value and no expiry. Its index entries were committed with that value,
+ *    and a concurrent write to it counts as later than the job's.
  */
 
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -23,8 +25,8 @@ import { bypassError, findRequired } from '../../kv/views/guards.js'
 import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
+import { batchesOf, PairSorter, type SortedPair } from '../output/pair-sorter.js'
 import { findOverlappingIndexes, type OverlappingIndexes } from './overlapping-index.js'
-import { PairSorter } from './pair-sorter.js'
 
 /** The size of a page of the view, and of a transaction. Each `bytesPerKey` of a value count as one more key. */
 const keysPerStep = 500
@@ -32,28 +34,14 @@ const bytesPerKey = 1024
 /** Space for the id of an index in the keys of its entries. */
 const indexIdBytes = 4
 
-/** A key of the store with its new value, or with null if it is deleted. */
-export interface Change {
-  readonly key: Uint8Array
-  readonly value: Uint8Array | null
-  /** If this is set, the change applies only while the key is absent or has this revision. */
-  readonly ifRevision?: number | undefined
-}
+/** A key of the store with its value in the output. */
+export type OutputPair = SortedPair<Uint8Array>
 
-type NewValue = readonly [value: Change['value'], ifRevision?: number]
-
-/** A key that the output changes. Undefined stands for an absent key. */
-export interface Difference {
+/** A key with its value in the view and in the output. Undefined stands for the side that lacks it. */
+interface JoinedEntry {
   readonly key: Uint8Array
   readonly before: Uint8Array | undefined
   readonly after: Uint8Array | undefined
-}
-
-/** A key of the view or of the output. Undefined stands for the side that lacks it. */
-interface JoinedEntry {
-  readonly key: Uint8Array
-  readonly value: Uint8Array | undefined
-  readonly replacement: Change | undefined
 }
 
 type UniqueEntry = readonly [indexName: string, indexKey: unknown, key: Uint8Array]
@@ -66,16 +54,17 @@ export class ViewWriter {
   readonly #indexes: IndexSet
   readonly #unique: readonly IndexDeclaration[]
   readonly #replaces: boolean
+  readonly #allowsEmpty: boolean
   readonly #range: ViewOutput['range']
   readonly #retry: Retry
   #overlapping: OverlappingIndexes | undefined
-  #output: PairSorter<NewValue> | undefined
+  #output: PairSorter<Uint8Array> | undefined
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
   constructor(
     kv: ExtendedKV,
-    { prefix, view, mode, range }: ViewOutput,
+    { prefix, view, mode, range, allowEmpty = false }: ViewOutput,
     declared: ViewDeclaration | undefined,
     retry: Retry,
   ) {
@@ -84,6 +73,7 @@ export class ViewWriter {
     this.#indexes = new IndexSet(kv, format, declared?.indexes ?? [])
     this.#unique = this.#indexes.declared.filter(({ isUnique }) => isUnique)
     this.#replaces = mode === 'replace'
+    this.#allowsEmpty = allowEmpty
     this.#range = range
     this.#retry = retry
   }
@@ -121,26 +111,28 @@ export class ViewWriter {
     if (other !== undefined) throw bypassError(other.prefix, other.index)
   }
 
-  /** Returns warnings about a write that is allowed, but probably not meant. Call it after `load`. */
-  async findDoubts(): Promise<string[]> {
-    const warnings: string[] = []
-    const isEmptied = this.#replaces && (await this.#output!.entries().next()).done
-    if (isEmptied && !(await this.#join(this.#range).next()).done)
-      warnings.push('The job has no output, so `replace` has only deleted keys')
-    return warnings
+  /** Throws if `write` would only delete keys, unless the caller has allowed that. Call it after `load`. */
+  async checkEmptyOutput(): Promise<void> {
+    if (!this.#replaces || this.#allowsEmpty || !this.#output!.entries().next().done) return
+    const [first] = await this.#readPage({ gte: this.#range?.from, lt: this.#range?.to })
+    if (first === undefined) return
+    throw new Error(
+      `The job has no output, so \`replace\` would only delete keys, such as ${this.#indexes.format.describeKey(first.key)}: check its input, or pass \`allowEmpty: true\` to toKv`,
+    )
   }
 
   /** Sorts the output, and throws if the view cannot hold it. */
-  async load(output: AsyncIterable<Change>, directory: string): Promise<void> {
+  async load(output: AsyncIterable<readonly OutputPair[]>, directory: string): Promise<void> {
     this.#output = new PairSorter(directory)
     this.#uniqueEntries = new PairSorter(directory)
     const limits = await this.limits()
     // An index may have been added while the job ran.
     await this.checkIndexes()
-    for await (const { key, value, ifRevision } of output) {
-      if (value !== null) this.#checkPair(key, value, limits)
-      this.#output.add(key, ifRevision === undefined ? [value] : [value, ifRevision])
-    }
+    for await (const pairs of output)
+      for (const { key, value } of pairs) {
+        this.#checkPair(key, value, limits)
+        this.#output.add(key, value)
+      }
     await this.#checkDuplicateKeys()
     await this.#addUniqueEntriesOfKeptKeys()
     await this.#checkUniqueIndexes()
@@ -164,16 +156,6 @@ export class ViewWriter {
       }
   }
 
-  /** Whether the index functions accept a value. */
-  canIndex(key: Uint8Array, value: Uint8Array): boolean {
-    const set = this.#indexes
-    return set.declared.every((index) => set.knownPositionsOf(index, toLatin1(key), value) !== undefined)
-  }
-
-  async *#changes(): AsyncGenerator<Change, undefined> {
-    for await (const { key, value } of this.#output!.entries()) yield { key, value: value[0], ifRevision: value[1] }
-  }
-
   #isInRange(key: Uint8Array): boolean {
     const { from, to } = this.#range ?? {}
     return (!from || Buffer.compare(key, from) >= 0) && (!to || Buffer.compare(key, to) < 0)
@@ -184,147 +166,135 @@ export class ViewWriter {
   }
 
   async #checkDuplicateKeys(): Promise<void> {
-    for await (const { key, duplicate } of this.#output!.entries())
-      if (duplicate !== undefined)
-        throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(key)} more than once`)
+    const duplicate = await this.#output!.findDuplicate()
+    if (duplicate !== undefined)
+      throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(duplicate.key)} more than once`)
   }
 
   /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */
   async #addUniqueEntriesOfKeptKeys(): Promise<void> {
     if ((this.#replaces && !this.#range) || this.#unique.length === 0) return
-    for await (const { key, value, replacement } of this.#join(undefined)) {
-      if (replacement !== undefined || (this.#replaces && this.#isInRange(key))) continue
-      for (const index of this.#unique)
-        for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), value) ?? [])
-          this.#addUniqueEntry(index, position, indexKey, key)
-    }
+    for await (const batch of this.#join(undefined))
+      for (const { key, before, after } of batch) {
+        if (after !== undefined || (this.#replaces && this.#isInRange(key))) continue
+        for (const index of this.#unique)
+          for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), before) ?? [])
+            this.#addUniqueEntry(index, position, indexKey, key)
+      }
   }
 
   async #checkUniqueIndexes(): Promise<void> {
     const { format } = this.#indexes
-    for await (const { value, duplicate } of this.#uniqueEntries!.entries()) {
-      if (duplicate === undefined) continue
-      const [indexName, indexKey, key] = value
-      const [, , otherKey] = duplicate
-      throw new Error(
-        `The keys ${format.describeKey(key)} and ${format.describeKey(otherKey)} would both have ${describeParts(indexKey)} in the unique index "${indexName}"`,
-      )
-    }
+    const duplicate = await this.#uniqueEntries!.findDuplicate()
+    if (duplicate === undefined) return
+    const [[indexName, indexKey, key], [, , otherKey]] = duplicate.values
+    throw new Error(
+      `The keys ${format.describeKey(key)} and ${format.describeKey(otherKey)} would both have ${describeParts(indexKey)} in the unique index "${indexName}"`,
+    )
   }
 
-  /** Yields the keys that `write` would change. Call it after `load`. */
-  async *differences(): AsyncGenerator<Difference> {
-    if (this.#replaces) {
-      for await (const { key, value, replacement } of this.#join(this.#range, true))
-        if (!isSameValue(value, replacement?.value))
-          yield { key, before: value, after: replacement?.value ?? undefined }
-      return
-    }
-    // A merge may be small beside its view, so the view is not scanned.
-    for await (const [{ key, value }, stored] of this.withStoredEntries(this.#changes()))
-      if (!isSameValue(stored?.value, value)) yield { key, before: stored?.value, after: value ?? undefined }
-  }
-
-  /** Yields each item with the entry that its key has in the store. */
-  async *withStoredEntries<Item extends Change>(
-    items: AsyncIterable<Item>,
-  ): AsyncGenerator<readonly [Item, KeyValue | undefined]> {
-    // The sizes of the stored values are unknown, so the first read has one key. Each further read has up to eight times
-    // as many, as far as the largest value of the previous read allows.
-    let weight = keysPerStep
-    for await (const chunk of chunksOf(items, keysPerStep, (item) => Math.max(weight, weightOf(item)))) {
-      const keys = chunk.map(({ key }) => key)
-      const stored = await this.#retry((signal) => getEach(this.#kv, keys, { signal }))
-      weight = Math.max(weight / 8, ...stored.map((entry) => weightOf(entry ?? { value: null })))
-      for (const [at, item] of chunk.entries()) yield [item, stored[at]]
-    }
-  }
-
-  /** Writes the output that `load` has checked. Resolves to the number of changes whose condition has failed. */
-  async write(fence: Fence): Promise<number> {
-    await this.#apply(this.#deletions(), fence)
-    return this.#apply(this.#changes(), fence)
+  /** Writes the output that `load` has checked. */
+  async write(fence: Fence): Promise<void> {
+    if (this.#unique.length > 0) await this.#apply(this.#deletions(), fence)
+    await this.#apply(this.#differences(), fence)
   }
 
   /** Yields the keys that must be deleted before the puts (invariant 2). */
-  async *#deletions(): AsyncGenerator<Change> {
-    // Nothing can be in the way of such a merge, so the view is not read.
-    if (!this.#replaces && this.#unique.length === 0) return
-    for await (const { key, value, replacement } of this.#join(this.#range)) {
-      if (value === undefined) continue
-      const mustDelete =
-        replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(key, value, replacement.value)
-      if (mustDelete) yield { key, value: null, ifRevision: replacement?.ifRevision }
-    }
+  async *#deletions(): AsyncGenerator<JoinedEntry> {
+    for await (const batch of this.#entries())
+      for (const entry of batch)
+        if (entry.after === undefined || this.#mayLoseUniquePosition(entry)) yield { ...entry, after: undefined }
   }
 
-  /** Whether the replacement may give up a position in a unique index, which another key of the output could need. */
-  #mayLoseUniquePosition(key: Uint8Array, value: Uint8Array, replacement: Change['value']): boolean {
+  /** Whether the new value may give up a position in a unique index, which another key of the output could need. */
+  #mayLoseUniquePosition(entry: JoinedEntry): boolean {
+    if (entry.before === undefined || isUnchanged(entry)) return false
     return this.#unique.some((index) => {
-      const before = this.#indexes.knownPositionsOf(index, toLatin1(key), value)
-      const after = this.#indexes.positionsOf(index, toLatin1(key), replacement ?? undefined)
+      const before = this.#indexes.knownPositionsOf(index, toLatin1(entry.key), entry.before)
+      const after = this.#indexes.positionsOf(index, toLatin1(entry.key), entry.after)
       return before === undefined || [...before.keys()].some((position) => !after.has(position))
     })
   }
 
-  async #apply(changes: AsyncIterable<Change>, fence: Fence): Promise<number> {
-    let failed = 0
-    await forEachChunk(chunksOf(changes, keysPerStep, weightOf), async (chunk) => {
-      const byKey = new Map(chunk.map((change) => [change.key, change]))
-      const step: Step<number> = (attempt, keys) =>
-        this.#applyStep(
-          attempt,
-          keys.map((key) => byKey.get(key)!),
-        )
-      const counts = await this.#retry((signal) => runStep(this.#kv, [...byKey.keys()], { fence, signal }, step))
-      for (const count of counts) failed += count
+  /** Yields the keys that must be written or deleted (invariant 4). */
+  async *#differences(): AsyncGenerator<JoinedEntry> {
+    for await (const batch of this.#entries()) {
+      const unchanged = batch.filter(isUnchanged)
+      // A scan does not report expiries. Reads that start in one tick share their requests.
+      const ttls = await this.#retry((signal) =>
+        Promise.all(unchanged.map(({ key }) => this.#kv.ttlMs(key, { signal }))),
+      )
+      const skipped = new Set(unchanged.filter((_, at) => ttls[at] === Number.POSITIVE_INFINITY))
+      yield* batch.filter((entry) => !skipped.has(entry))
+    }
+  }
+
+  async #apply(changes: AsyncIterable<JoinedEntry>, fence: Fence): Promise<void> {
+    const weightOfChange = ({ after }: JoinedEntry) => weightOfValue(after)
+    await forEachChunk(chunksOf(changes, keysPerStep, weightOfChange), (chunk) => {
+      const values = new Map(chunk.map(({ key, after }) => [key, after]))
+      const step: Step<void> = async (attempt, keys) => {
+        for (const key of keys) {
+          const value = values.get(key)
+          if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
+          if (value === undefined) attempt.delete(key)
+          else attempt.put(key, value)
+        }
+      }
+      return this.#retry((signal) => runStep(this.#kv, [...values.keys()], { fence, signal }, step))
     })
-    return failed
   }
 
-  async #applyStep(attempt: BufferedTransaction, changes: readonly Change[]): Promise<number> {
-    const hasConditions = changes.some(({ ifRevision }) => ifRevision !== undefined)
-    const stored = hasConditions ? await attempt.getMany(changes.map(({ key }) => key)) : []
-    let failed = 0
-    for (const [at, { key, value, ifRevision }] of changes.entries()) {
-      const entry = stored[at]
-      if (ifRevision !== undefined && entry !== undefined && entry.revision !== ifRevision) {
-        // A step that is repeated finds its own writes.
-        if (!isSameValue(entry.value, value)) failed++
-        continue
-      }
-      if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
-      if (value === null) attempt.delete(key)
-      else attempt.put(key, value)
-    }
-    return failed
+  /** Yields the keys that the job may change. A merge may be small beside its view, so it does not scan the view. */
+  #entries(): AsyncGenerator<JoinedEntry[]> {
+    return this.#replaces ? this.#join(this.#range) : this.#lookUp()
   }
 
-  /** Joins the entries of the view with the output. Both are in key order. A value that is not read is empty. */
-  async *#join(range: ViewOutput['range'], withValues = this.#unique.length > 0): AsyncGenerator<JoinedEntry> {
-    const pairs = this.#changes()
-    let pair = (await pairs.next()).value
-    let page = await this.#readPage({ gte: range?.from, lt: range?.to }, !withValues)
-    while (page.length > 0) {
-      for (const { key, value } of page) {
-        for (; pair && Buffer.compare(pair.key, key) < 0; pair = (await pairs.next()).value)
-          yield { key: pair.key, value: undefined, replacement: pair }
-        const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair : undefined
-        yield { key, value, replacement }
-        if (replacement !== undefined) pair = (await pairs.next()).value
-      }
-      page = await this.#readPage({ gt: page.at(-1)!.key, lt: range?.to }, !withValues)
+  /** Yields the pairs of the output with the values that their keys have in the view. */
+  async *#lookUp(): AsyncGenerator<JoinedEntry[]> {
+    // The sizes of the stored values are unknown, so the first read has one key. Each further read has up to eight times
+    // as many, as far as the largest value of the previous read allows.
+    let weight = keysPerStep
+    const weightOfPair = ({ value }: OutputPair) => Math.max(weight, weightOfValue(value))
+    for await (const batch of batchesOf(this.#output!.entries(), keysPerStep, weightOfPair)) {
+      const keys = batch.map(({ key }) => key)
+      const stored = await this.#retry((signal) => getEach(this.#kv, keys, { signal }))
+      weight = Math.max(weight / 8, ...stored.map((entry) => weightOfValue(entry?.value)))
+      yield batch.map(({ key, value }, at) => ({ key, before: stored[at]?.value, after: value }))
     }
-    for (; pair; pair = (await pairs.next()).value) yield { key: pair.key, value: undefined, replacement: pair }
+  }
+
+  /** Joins the entries of the view with the output. Both are in key order. */
+  async *#join(range: ViewOutput['range']): AsyncGenerator<JoinedEntry[]> {
+    const pairs = this.#output!.entries()
+    let pair = pairs.next().value
+    /** The empty page is the last one, and gets the remaining pairs. */
+    function* joinPage(page: readonly KeyValue[]): Generator<JoinedEntry> {
+      for (let at = 0; at < page.length || (pair && page.length === 0);) {
+        const stored = page[at]
+        const order = !pair ? 1 : !stored ? -1 : Buffer.compare(pair.key, stored.key)
+        const [before, after] = [order < 0 ? undefined : stored, order > 0 ? undefined : pair]
+        yield { key: (before ?? after)!.key, before: before?.value, after: after?.value }
+        if (before) at++
+        if (after) pair = pairs.next().value
+      }
+    }
+    for (let start: StoreBounds = { gte: range?.from }; ;) {
+      const page = await this.#readPage({ ...start, lt: range?.to })
+      yield* batchesOf(joinPage(page), keysPerStep, weightOf)
+      if (page.length === 0) return
+      start = { gt: page.at(-1)!.key }
+    }
   }
 
   /** Each page has its own scan, so that an outage repeats only one page. */
-  #readPage(bounds: StoreBounds, keysOnly: boolean): Promise<KeyValue[]> {
+  #readPage(bounds: StoreBounds): Promise<KeyValue[]> {
     const { prefix } = this.#indexes.format
     return this.#retry(async (signal) => {
-      const entries = this.#kv.scan({ prefix, ...bounds, keysOnly, limit: keysPerStep, signal })
+      const entries = this.#kv.scan({ prefix, ...bounds, limit: keysPerStep, signal })
       // Large values end the page before the limit.
-      for await (const chunk of chunksOf<KeyValue>(entries, keysPerStep, weightOf)) return chunk
+      for await (const chunk of chunksOf<KeyValue>(entries, keysPerStep, ({ value }) => weightOfValue(value)))
+        return chunk
       return []
     })
   }
@@ -335,9 +305,9 @@ export class ViewWriter {
   }
 }
 
-const weightOf = ({ value }: Pick<Change, 'value'>): number => 1 + (value?.length ?? 0) / bytesPerKey
+const weightOfValue = (value: Uint8Array | undefined): number => 1 + (value?.length ?? 0) / bytesPerKey
 
-/** Null and undefined both stand for an absent key. */
-export function isSameValue(a: Uint8Array | null | undefined, b: Uint8Array | null | undefined): boolean {
-  return a && b ? Buffer.compare(a, b) === 0 : !a && !b
-}
+const weightOf = ({ before, after }: JoinedEntry): number => Math.max(weightOfValue(before), weightOfValue(after))
+
+const isUnchanged = ({ before, after }: JoinedEntry): boolean =>
+  before !== undefined && after !== undefined && Buffer.compare(before, after) === 0

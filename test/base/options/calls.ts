@@ -301,8 +301,6 @@ export const calls: readonly Call[] = [
   plain('fromKv(view)', quorate.fromKv, table.fromView, (f) => [f.kv.view('a/'), {}]),
   plain('fromKv(inputs)', quorate.fromKv, table.fromSeveral, [{ input }, {}]),
   plain('toKv(view)', quorate.toKv, table.toView, (f) => [f.kv.view('a/'), { mode: 'merge' }]),
-  plain('outputHistory', quorate.outputHistory, table.undoOutput, (f) => [f.written, {}]),
-  plain('undoOutput', quorate.undoOutput, table.undoOutput, (f) => [f.written, f.writer, {}]),
   plain('toFolder', quorate.toFolder, table.toFolder, ['folder', {}]),
   plain('toKv', quorate.toKv, table.toKv, [{ prefix: 'a' }]),
   plain('toArray', quorate.toArray, table.toArray, [{}]),

@@ -31,8 +31,6 @@ async function openFixture(local: Partial<LocalOptions>) {
   const finishedJob = store.mapReduce({ ...job, output: toKv({ prefix: 'counts/' }) })
   await finishedJob.result()
   const output = await openOutput<number>(kv, 'counts/')
-  const written = kv.view('{written}/')
-  const { jobId: writer } = await store.mapReduce({ ...job, output: toKv(written, { mode: 'merge' }) }).result()
   const handle = await store.locks.acquire('{held}')
   await writeFile(join(root, 'no backup'), 'text')
   // Relative paths among the odd arguments land here too.
@@ -61,8 +59,6 @@ async function openFixture(local: Partial<LocalOptions>) {
     queue,
     output,
     finishedJob,
-    written,
-    writer,
     handle,
     network,
     node,

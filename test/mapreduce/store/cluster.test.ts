@@ -5,7 +5,7 @@ import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
-import { fromKv, outputHistory, toKv, undoOutput } from '../../../src/index.js'
+import { fromKv, toKv } from '../../../src/index.js'
 import { main } from '../../command/support.js'
 import { ledgerView } from '../../fixtures/jobs/ledger.js'
 import { collect, failureOf, storedEntries } from '../../integration/views/support.js'
@@ -67,14 +67,5 @@ describe('a job over views in a cluster', function () {
     expect(await ledger.indexes.amount.count({ prefix: 100 })).to.equal(2500)
     expect(await storedEntries(client.kv, ledger.prefix)).to.have.length(2501)
     expect(await client.kv.count({ prefix: 'quorate/job/view/' })).to.equal(0)
-
-    // The last coordinator found a view that was partly written, and must not have taken it for the earlier state.
-    expect((await outputHistory(ledger)).map(({ added, deleted }) => [added, deleted])).to.deep.equal([[2501, 1]])
-    expect(await undoOutput(ledger, (await outputHistory(ledger))[0]!.jobId)).to.deep.equal({
-      restored: 2502,
-      skipped: 0,
-    })
-    expect((await collect(ledger.scan())).map(({ key, value }) => [key, value])).to.deep.equal([['closed', 1]])
-    expect(await storedEntries(client.kv, ledger.prefix)).to.have.length(1)
   })
 })

@@ -360,13 +360,6 @@ describe('a job over orders', () => {
     expect(await failureOf(run('quiet', toKv(own.store.kv.view('quiet/'), replace)))).to.match(/value.rating is NaN/)
   })
 
-  it('warns if an empty result clears a view', async () => {
-    const view = own.store.kv.view('filtered/')
-    await view.put('ada', 1)
-    expect((await run('filter', toKv(view, replace))).warnings).to.match(/only deleted keys/)
-    expect((await run('filter', toKv(view, replace))).warnings).to.deep.equal([])
-  })
-
   it('writes the columns of aggregate as the parts of a key', async () => {
     const view = own.store.kv.view('parts/').withKeyParts()
     await run('aggregate', toKv(view, replace), { by: ['customer', 'day'], sum: 'total' })

@@ -31,7 +31,7 @@ describe('ViewWriter', () => {
     return withTempDirectory(async (directory) => {
       const { revision } = await store.kv.put('lock', '')
       try {
-        await writer.load(Readable.from(output), directory)
+        await writer.load(Readable.from([output]), directory)
         await writer.write({ key: 'lock', revision })
       } finally {
         writer.close()

@@ -125,7 +125,7 @@ describe('jobs over views', () => {
           orders.put([new Date(at + 1), '7'], { cents: BigInt(cents!), number: number! }),
         ),
       )
-      const output = toKv(invoicesView(store.kv, tenant), { mode })
+      const output = toKv(invoicesView(store.kv, tenant), { mode, allowEmpty: true })
       return store.mapReduce({ job: 'invoices', input: fromKv({ orders, customers }), output, ...quick }).result()
     }
     const stored = async () =>

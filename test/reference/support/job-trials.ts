@@ -157,11 +157,10 @@ export const jobTrials: Trials = {
     run: (options, f) => runJob(f.store, { input: fromKv({ one: wordCount.input }, options) }),
   },
   'toKv with a view': {
-    samples: () => ({ ...each('prefix gt gte', ''), ...each('lt lte', '~'), keepUndoMs: [minuteMs] }),
+    samples: () => ({ ...each('prefix gt gte', ''), ...each('lt lte', '~') }),
     run: (options, f) =>
       runJob(f.store, { output: toKv(f.store.kv.view(`${newName()}/`), { mode: 'replace', ...options }) }),
   },
-  'undoOutput and outputHistory': listed('undoOutput|outputHistory'),
   'node.jobs': listed('store.jobs'),
   fromJob: {
     samples: () => ({ ...stageSamples, params: [{}] }),

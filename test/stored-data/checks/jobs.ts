@@ -3,13 +3,13 @@ import { readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { collect, showAll } from '../../../scripts/fixtures/declarations.js'
-import { fromItems, openOutput, outputHistory, toFolder, toKv, undoOutput } from '../../../src/index.js'
+import { fromItems, openOutput, toFolder, toKv } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
 import type { OpenFixture } from '../support.js'
 
 export function checkJobs(fixture: OpenFixture): void {
   const { outputs, jobs } = fixture.content
-  const { pairs, view, undoableId } = outputs
+  const { pairs, view } = outputs
   const pairsAt = async (prefix: string) => collect((await openOutput(fixture.store.kv, prefix)).scan())
 
   it('reads the output under a prefix', async () => {
@@ -35,14 +35,6 @@ export function checkJobs(fixture: OpenFixture): void {
     expect(await readdir(folder)).to.have.members(['_SUCCESS', 'part-00000'])
     expect(await readFile(join(folder, 'part-00000'), 'utf8')).to.equal('new 1\n')
   })
-
-  if (view && undoableId)
-    it('undoes the output to a view', async () => {
-      const counts = fixture.store.kv.view('counts/')
-      expect((await outputHistory(counts)).map(({ jobId }) => jobId)).to.deep.equal([undoableId])
-      await undoOutput(counts, undoableId)
-      expect(await showAll(counts.scan())).to.deep.equal(view.before)
-    })
 
   if (jobs === undefined) return
 
