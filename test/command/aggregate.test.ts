@@ -19,7 +19,10 @@ describe('quorate run aggregate', () => {
           directory,
           `quorate run aggregate sales.csv --by country --by 'a\\,b' --sum amount --count --top 2 --where 'a,b=x' --where 'amount<9'`,
         ),
-        shell(directory, `echo '{"n":"3.141"}' >n.log; quorate run aggregate n.log --max n --out out --resume work`),
+        shell(
+          directory,
+          `echo '{"n":"3.141"}' >n.log; quorate run aggregate n.log --max n --decimal . --out out --resume work`,
+        ),
         shell(directory, `echo '{"level":1}' >level.log; quorate map count-by levl level.log`),
       ])
       expect(top).to.deep.equal({
@@ -27,7 +30,7 @@ describe('quorate run aggregate', () => {
         out: 'country,"a,b",sum_amount,count\nDE,x,0.3,2\nFR,x,0.25,1\n',
         error: '',
       })
-      expect(saved.out, saved.error).to.include("set --decimal '.', or --decimal ','")
+      expect(saved).to.include({ code: 0 })
       expect(await readFile(join(directory, 'out/part-00000'), 'utf8')).to.equal('max_n\n3.141\n')
       expect(typo.error).to.match(/^quorate map: No record has the column "levl"; the columns are: level;/)
     }))
@@ -64,6 +67,7 @@ describe('quorate run aggregate', () => {
       'run aggregate a.csv --sum n --top 1 --order n': 'Expected --order to be one of "sum_n"',
       'run aggregate a.csv --where a=1&b=2': 'Expected --where to be one comparison',
       'run aggregate a.csv --where a>1,200': '"1,200" in --where',
+      'run aggregate a.csv --where a=DE,FR': 'looks like a list',
       'run aggregate a.csv --decimal ;': 'Expected --decimal',
       'run aggregate a.csv --count --reducers 2': 'name a directory with --out',
       'run sort a.txt --format csv': 'remove --format csv',

@@ -121,13 +121,15 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  thoroughIt('for aggregate, with the warning that needs all of the input', () => {
+  thoroughIt('for aggregate, with the error that needs all of the input', () => {
     const sales = `country,amount\n${lines(1500, (index) => `${pick(index)},${1 + (index % 9)}.125`)}`
     return withProject({ 'sales.csv': sales }, async (project) => {
       const query = '--by country --sum amount --mean amount --top 3 --split-bytes 4000'.split(' ')
-      const result = await project.compare('aggregate', 'sales.csv', ...query)
+      const result = await project.compare('aggregate', 'sales.csv', ...query, '--decimal', '.')
       expect(result.totals.outputPairs).to.equal(3)
-      expect(result.warnings.join()).to.include('is read as a decimal mark')
+      const { code, error } = await project.run(['aggregate', 'sales.csv', ...query, ...project.flags()])
+      expect(error).to.include('The column "amount" has the ambiguous number')
+      expect(code).to.equal(1)
     })
   })
 

@@ -33,7 +33,7 @@ export interface AggregateParams {
   readonly top?: number | undefined
   /** The aggregate that `top` ranks by, largest first, or smallest first as in `count:asc`. Default: the first one. */
   readonly order?: string | undefined
-  /** The decimal mark of numbers in text. Default: detected for each column; doubt is an error or a warning. */
+  /** The decimal mark of numbers in text. Default: the one that a column shows. If it shows none, `1.200` is an error. */
   readonly decimal?: DecimalMark | undefined
 }
 

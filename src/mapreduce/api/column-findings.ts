@@ -1,6 +1,6 @@
 /**
  * What the map tasks of the built-in jobs find out about the columns of their input, and the conclusions that need all
- * of the input: that no record has a column, that its decimal mark was mistaken, or that a filter cannot match it.
+ * of the input: that no record has a column, that its decimal mark is unknown, or that a filter cannot match it.
  *
  * Invariant: a finding travels as a reserved counter, so it counts exactly when its attempt does, and survives a
  * takeover. The conclusions therefore do not depend on how the input was split.
@@ -11,9 +11,9 @@ import type { TaskContext } from './job.js'
  * - `present`, `absent`: a record has the column, or lacks it.
  * - `other`: a record that lacks a wanted column has this one.
  * - `.`, `,`: a cell is a number only with this decimal mark.
- * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
+ * - `ambiguous`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
- * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
+ * - `bytes`: a cell of bytes holds text. This is the only finding that cannot make a result wrong.
  * - `self join`: a record has a key on both sides of a join.
  * - `null side`: an outer join has kept a record on both sides, because one of them has returned null.
  */
@@ -25,22 +25,10 @@ export type Finding =
   | 'other'
   | '.'
   | ','
-  | ',?'
-  | Warned
+  | 'ambiguous'
+  | 'bytes'
   | `${'like' | 'unlike'} ${ValueKind}`
-  | `${'equal' | 'loose'} ${string}`
-export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
-type Warned = '.?' | keyof typeof problems
-
-/** The findings that one cell proves, with the end of their warning. */
-const problems = {
-  bytes: 'as bytes, which `where` compares as text but keys show in hexadecimal: write the column as strings',
-  zone: 'and either that or the time in `where` has no time zone, so zones are ignored: write the time as the column does',
-  'other time': 'which is not written like the time in `where`, and never equals it: convert the column to ISO 8601',
-  'text order':
-    'which `where` orders as text, and not as a number or date: write dates as 2026-03-01, or quote the value to confirm',
-  quoted: 'which would compare differently if the value in `where` had no quotes: remove them, unless you mean text',
-}
+export type ValueKind = 'number' | 'time' | 'boolean' | 'list or object' | 'text'
 
 const separator = '\u0001'
 export const maxListedColumns = 50
@@ -80,30 +68,24 @@ export class ColumnFindings {
         return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
       if (found['null side'] !== undefined && found['self join'] === undefined)
         return `The join ${name} would keep the record ${found['null side']} on both sides, because one side returns null for it: return undefined for a record of the other side`
-      const ambiguous = found['.?'] ?? found[',?']
-      if (ambiguous !== undefined && found[','] !== undefined)
-        return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
-      if (found[',?'] !== undefined && found['.'] === undefined)
-        return `The column ${name} has the ambiguous number ${found[',?']}: set \`decimal: ','\` if the comma is a decimal mark, or \`decimal: '.'\` if it separates thousands`
+      if (found.ambiguous !== undefined && found[','] !== undefined)
+        return `The column ${name} has the ambiguous number ${found.ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
+      if (found.ambiguous !== undefined && found['.'] === undefined)
+        return `The column ${name} has the ambiguous number ${found.ambiguous}: set \`decimal: '.'\` if its decimal mark is a point, or \`decimal: ','\` if it is a comma`
+      for (const [finding, example] of Object.entries(found)) {
+        const kind = /^unlike (.*)/.exec(finding)?.[1]
+        if (kind !== undefined && !(`like ${kind}` in found))
+          return `The ${kind} in \`where\` cannot match the cells of the column ${name}, such as ${example}: write the value as the column does, or put it in quotes to compare text`
+      }
     }
     return undefined
   }
 
   get warnings(): string[] {
-    return [...this.#columns].flatMap(([column, found]) =>
-      Object.entries(found).flatMap(([finding, example = '']) => {
-        const name = JSON.stringify(column)
-        if (finding === '.?' && found['.'] === undefined)
-          return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
-        if (finding in problems)
-          return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
-        const operand = /^loose (.*)/s.exec(finding)?.[1]
-        if (operand !== undefined && !(`equal ${operand}` in found))
-          return `No cell of the column ${name} is ${operand}, and \`where\` has no lists or wildcards that would match ${example}: compare with one value, or exclude each value with its own !=`
-        const kind = /^unlike (.*)/.exec(finding)?.[1]
-        if (kind === undefined || `like ${kind}` in found) return []
-        return `The ${kind} in \`where\` cannot equal the cells of the column ${name}, such as ${example}: ${kind === 'null' ? 'to test for null, leave the value out' : 'write the value as the column does'}`
-      }),
+    return [...this.#columns].flatMap(([column, { bytes }]) =>
+      bytes === undefined
+        ? []
+        : `The column ${JSON.stringify(column)} has ${bytes} as bytes, which \`where\` compares as text but keys show in hexadecimal: write the column as strings`,
     )
   }
 }

@@ -15,6 +15,8 @@ export interface NumberText {
   readonly plain: string
   /** The decimal mark that the text was read with. Undefined if the text means the same with either. */
   readonly mark: DecimalMark | undefined
+  /** The sign or code of the currency, if the text has one. */
+  readonly currency: string | undefined
 }
 
 /** The limit keeps exact arithmetic cheap. Any double can be written with fewer characters. */
@@ -36,7 +38,10 @@ export function readingsOf(text: string): NumberText[] {
   if (found === null) return []
   const [, before = '', digits = '', noFraction, exponent = '', after = ''] = found
   const sign = signOf(before, after)
-  if (sign === undefined) return []
+  const words = before + after && `${before} ${after}`.replace(signs, ' ').trim()
+  if (sign === undefined || (words !== '' && !isCurrency(words))) return []
+  // Any other sign, such as `$`, stands for several currencies.
+  const currency = words === '€' ? 'EUR' : words || undefined
   // `12,-` is a round price, and not a negative one.
   const body = noFraction === undefined ? digits : `${digits}${noFraction[0]}0`
   const readings: NumberText[] = []
@@ -47,16 +52,14 @@ export function readingsOf(text: string): NumberText[] {
     const unsigned = `${integer.replace(/\D/g, '') || '0'}${fraction === '0' ? '' : `.${fraction}`}`
     const plain = `${sign}${unsigned}${exponent.replace('−', '-')}`
     const value = Number(plain)
-    if (Number.isFinite(value) && (value !== 0 || Number(unsigned) === 0)) readings.push({ plain, mark })
+    if (Number.isFinite(value) && (value !== 0 || Number(unsigned) === 0)) readings.push({ plain, mark, currency })
   }
   return readings
 }
 
-/** Returns the sign that the text around the digits means, or undefined if it is more than a sign and a currency. */
+/** Returns the sign that the text around the digits means, or undefined if its signs contradict each other. */
 function signOf(before: string, after: string): '' | '-' | undefined {
   if (before === '' && after === '') return ''
-  const words = `${before} ${after}`.replace(signs, ' ').trim()
-  if (words !== '' && !isCurrency(words)) return undefined
   const pattern = `${before.match(signs)?.join('') ?? ''}0${after.match(signs)?.join('') ?? ''}`
   if (pattern === '0' || pattern === '+0') return ''
   return /^(?:[-−–]0|0[-−]|\(0\))$/.test(pattern) ? '-' : undefined

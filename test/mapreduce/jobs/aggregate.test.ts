@@ -164,6 +164,10 @@ describe('the built-in jobs over columns', () => {
     expect(warnings.join('\n'), where).to.match(warning)
   }
 
+  async function expectRefusal(texts: Contents, where: string | string[], message: RegExp) {
+    expect(await failureOf(aggregate(texts, { where })), `${where}`).to.match(message)
+  }
+
   it('aggregate compares times by their meaning', async () => {
     const utc = json('2025-01-01T00:00Z', '2026-03-01T12:00:00.000Z', '2026-03-01 12:00:00.000000001+00', 'infinity')
     await expectCount(utc, 'n>2026-03-01 12:00', 2)
@@ -176,20 +180,35 @@ describe('the built-in jobs over columns', () => {
     await expectCount(json('9:30', '12:00:00.000', '13:00'), 'n<=12:00', 2)
     await expectCount(json('2026-03-01'), 'n>=2026-03-01T00:00:00', 1)
     await expectCount(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T17:00Z', 1)
-    await expectCount(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T12:00', 1, /no time zone/)
-    await expectCount(json('2026-03-01T12:00'), 'n=2026-03-01T12:00+01:00', 1, /no time zone/)
-    await expectCount(json('2026-03-01', '03/01/2026'), 'n=2026-03-01', 1, /"03\/01\/2026".*ISO 8601/)
-    for (const cell of ['03/01/2026', 1772366400, '12:00', '2026-3-1', '20', 'N/A'])
-      expect(await failureOf(aggregate(json(cell), { where: 'n>2026-01-01' }))).to.include('is not a date or time')
+    await expectCount(json('12:10 AM', '11:59 am', '12:10 PM', '9:30 PM'), 'n>12:00', 2)
+    await expectCount(json('2026-03-01', 'N/A'), 'n!=2026-03-01', 1)
   })
 
-  it('aggregate orders a cell that is not a time as text, with a warning, where that is meaningful', async () => {
-    await expectCount(json('2025', '2026-01', '2026-05', '2026-03-02_a'), 'n>=2026-03-01', 2, /orders as text/)
-    await expectCount(json('2026-03-01 11:00:00 CET'), 'n>2026-03-01 10:00', 1, /orders as text/)
-    await expectCount(json('2009-10', '2012-13'), 'n>=2010-11', 1, /orders as text/)
-    await expectCount(json('09:30', '45:10'), 'n>10:00', 1, /orders as text/)
-    await expectCount(json('2026-01-01', 'never'), 'n<2026-03-01', 1, /"never"/)
-    expect(await failureOf(aggregate(json('09:30 PM'), { where: 'n>10:00' }))).to.include('is not a date or time')
+  it('aggregate compares a date in another spelling like its ISO form', async () => {
+    const days = json('2026/01/15', '05.02.2026', '20 Feb 2026', '2/20/2026 1:00 PM', 20260325)
+    await expectCount(days, 'n>=2026-02-01', 4)
+    await expectCount(days, 'n=2026-02', 3)
+    await expectCount(days, 'n=Feb 20, 2026', 2)
+    await expectCount(days, 'n>20.02.2026 12:00', 2)
+    for (const where of ['n>2026-02-01', 'n!=2026-02-01', 'n>"2026-02-01"'])
+      await expectRefusal(json('2026-01-01', '05/01/2026'), where, /0:2: .*can mean 2026-05-01 or 2026-01-05/)
+    await expectRefusal(days, 'n>05/01/2026', /in `where` can mean 2026-05-01 or 2026-01-05/)
+    await expectCount(json('05/01/2026', '06/01/2026'), 'n="05/01/2026"', 1)
+  })
+
+  it('aggregate refuses a time whose order depends on a zone that one side lacks', async () => {
+    await expectRefusal(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T12:00', /only one of them has a time zone/)
+    await expectRefusal(json('2026-03-02T13:00'), 'n>2026-03-01T12:00Z', /only one of them has a time zone/)
+    await expectCount(json('2026-03-02T14:01', '2026-02-28T09:59'), 'n>2026-03-01T12:00Z', 1)
+  })
+
+  it('aggregate refuses to order a cell that is not a time, unless the value is in quotes', async () => {
+    for (const cell of [1772366400, '12:00', '2025', '2026-01', '2026-31-01', '2026-03-02_a', 'never'])
+      await expectRefusal(json(cell), 'n<2026-03-01', /0:1: .*is not a date or time/)
+    await expectRefusal(json('1.3.26'), 'n=2026-03-01', /is not a date or time/)
+    await expectCount(json('2009-10', '2012-13'), 'n>="2010-11"', 1)
+    const { rows } = await aggregate(json('2026-01-01', 'never'), { where: ['n!=never', 'n<2026-03-01'] })
+    expect(rows).to.deep.equal([[1]])
   })
 
   it('aggregate reads a stored value as CSV only if it is a table and cannot be JSON', async () => {
@@ -213,16 +232,47 @@ describe('the built-in jobs over columns', () => {
     }
   })
 
-  it('aggregate warns of a filter that cannot mean what it says', async () => {
-    await expectCount(json('12/31/2025'), 'n>01/01/2026', 1, /orders as text/)
-    await expectCount(json('12/31/2025'), 'n>"01/01/2026"', 1)
+  it('aggregate refuses a value that looks like a list, a pattern or a null, unless it is in quotes', async () => {
+    for (const value of ['DE,FR', 'DE or FR', 'A%', '*.com', '1,2', 'null']) {
+      await expectRefusal(json(value), `n=${value}`, /put it in quotes/)
+      await expectCount(json(value, 'DE'), `n="${value}"`, 1)
+    }
+    await expectCount(json('12%', '13%'), 'n=12%', 1)
+    await expectCount(json(true, null), 'n!=null', 1)
+    await expectRefusal(json('A9'), 'n>A10', /is not a number, date or time/)
+    await expectCount(json('A9'), 'n>"A10"', 1)
+  })
+
+  it('aggregate refuses quotes around a time or a number if they change which cells match', async () => {
+    await expectRefusal(json('9'), 'n>"10"', /0:1: .*remove the quotes/)
+    await expectRefusal(json(10.5), 'n>"9.5"', /remove the quotes/)
+    await expectRefusal(json('2026-03-01T12:00'), 'n<="2026-03-01"', /remove the quotes/)
+    await expectCount(json('2026-02-01', '2026-04-01'), "n>'2026-03-01'", 1)
+  })
+
+  it('aggregate refuses a filter for a kind of value that no cell is', async () => {
     await expectCount(json(true, 'TRUE', 'False'), 'n=True', 2)
-    await expectCount(json(true), 'n!=yes', 1, /cannot equal/)
-    await expectCount(json('a', null), 'n=null', 0, /leave the value out/)
-    for (const [value, cell] of Object.entries({ 1: true, '01067': 1067, $5: '5', a: ['a'], true: 't' }))
-      await expectCount(json(cell), `n=${value}`, 0, /cannot equal the cells of the column "n"/)
+    await expectRefusal(json(true), 'n!=yes', /cannot match/)
+    for (const [value, cell] of Object.entries({ 1: true, '01067': 1067, a: ['a'], true: 't' })) {
+      await expectRefusal(json(cell), `n=${value}`, /cannot match the cells of the column "n"/)
+      await expectCount(json(cell), `n="${value}"`, 0)
+    }
     await expectCount(json(1), 'n!=N/A', 1)
+    await expectCount(json('[draft] a'), 'n=b', 0)
     await expectCount([json('N/A'), json(4)], 'n=5', 0)
+    expect((await aggregate('id,code\n1,123\n2,ABC\n', { where: ['id=1', 'code=ABC'] })).rows).to.deep.equal([[0]])
+  })
+
+  it('aggregate refuses different currencies within a group, however the work is divided', async () => {
+    const files = ['k;n\na;$10\nb;5 €\n', 'k;n\nb;EUR 2\nb;1\nc;¥1500\n']
+    for (const more of [{}, { splitBytes: 1 }, { skipBadRecords: 5 }]) {
+      expect((await aggregate(files, { by: 'k', sum: 'n' }, more)).rows.join(' ')).to.equal('a,10 b,8 c,1500')
+      const failure = await failureOf(aggregate(files, { max: 'n', where: 'k!=b' }, more))
+      expect(failure).to.include('The column "n" has amounts in "$" and "¥"')
+    }
+    expect(await failureOf(aggregate(column('$1', '2', '£3'), { sum: 'n' }))).to.include('0:4: "1;£3"')
+    await expectCount(json('$5.00', '€5', '5'), 'n=$5', 2)
+    await expectRefusal(json('¥1500'), 'n>$100', /another currency/)
   })
 
   it('aggregate filters the 32-bit floats and the unmarked text of Parquet', async () => {
@@ -255,7 +305,11 @@ describe('the built-in jobs over columns', () => {
     expect(await outcomeOf(['3.141 1,200', '2.5'])).to.equal('1205.641')
     expect(await outcomeOf(['1.200', '1.200,50'], { decimal: ',' })).to.equal('2400.5')
     expect(await outcomeOf(['3.141'], { decimal: '.' })).to.equal('3.141')
-    expect(await outcomeOf(['3.141'])).to.match(/^3\.141,The point in "3\.141" of .*0 is read as a decimal mark/)
+    expect(await outcomeOf(['1.200 950', '2.500'])).to.match(/ambiguous number "1\.200" of .*0: set `decimal: '.'`/)
+    expect(await outcomeOf(['1.250', '0.125'])).to.equal('1.375')
+    expect(await outcomeOf(['950 1200,5'], { where: 'n>1.200' })).to.include('ambiguous number "1.200" of `where`')
+    expect(await outcomeOf(['5.0'], { where: 'n=5', decimal: ',' })).to.include('is not a number with')
+    await expectCount(json(1.125, 1.25), 'n>1.125', 1)
     for (const engine of ['inline', 'threads'] as const)
       expect(await outcomeOf(['1.200', '1.200,50'], {}, { engine })).to.match(
         /"1\.200" of .*"1\.200,50" of .*`decimal: ','`/,

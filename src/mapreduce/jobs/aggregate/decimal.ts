@@ -4,8 +4,8 @@
  * Invariant: `units` is a safe integer or a bigint. Typical sums never leave the fast arithmetic of numbers.
  */
 
-/** The value `units / 10 ** scale`. The scale is not negative. */
-export type Decimal = readonly [units: number | bigint, scale: number]
+/** The value `units / 10 ** scale`. The scale is not negative. A cell may have a currency, which arithmetic drops. */
+export type Decimal = readonly [units: number | bigint, scale: number, currency?: string]
 
 const powersOfTen = Array.from({ length: 16 }, (_, exponent) => Number(`1e${exponent}`))
 

@@ -12,9 +12,10 @@ import type { Condition } from './condition.js'
 import { emptyGroup, lastKey, summaryKey, valueKey, withCell } from './group-keys.js'
 import { NumberColumn } from './number-column.js'
 import type { Query } from './query.js'
-import { addNumber, addRecord, emptySummary, literalBit, type Summary } from './summary.js'
+import { addNumber, addRecord, checkCurrencies, emptySummary, literalBit, type Summary } from './summary.js'
 
 type Emit = MapContext<string, Summary>['emit']
+type PlacedCondition = Condition & { readonly at: number }
 
 const orNull = (cell: unknown): unknown => (cell === undefined || cell === '' || cell === '\\N' ? null : cell)
 
@@ -25,7 +26,9 @@ export class Mapper {
   readonly #by: readonly number[]
   readonly #numeric: readonly number[]
   readonly #distinct: readonly number[]
-  readonly #conditions: readonly (Condition & { readonly at: number })[]
+  readonly #conditions: readonly PlacedCondition[]
+  /** The conditions that no cell of this task has confirmed yet. */
+  #unconfirmed: readonly PlacedCondition[]
   /** The start of each group's key. */
   readonly #mark: string
   #held: HeldGroups<Summary> | undefined
@@ -40,6 +43,7 @@ export class Mapper {
     this.#numeric = query.numeric.map(indexOf)
     this.#distinct = query.distinct.map(indexOf)
     this.#conditions = query.conditions.map((condition) => ({ ...condition, at: indexOf(condition.column) }))
+    this.#unconfirmed = this.#conditions.filter(({ confirm }) => confirm !== undefined)
   }
 
   map(record: InputRecord, emit: Emit): void {
@@ -68,8 +72,16 @@ export class Mapper {
   }
 
   #matches(cells: readonly unknown[], record: CellSource): boolean {
+    // Every record may confirm a condition, also one that an earlier condition excludes.
+    if (this.#unconfirmed.length > 0) this.#confirm(cells, record)
     for (const { at, test } of this.#conditions) if (!test(cells[at], this.#columns[at]!, record)) return false
     return true
+  }
+
+  #confirm(cells: readonly unknown[], record: CellSource): void {
+    this.#unconfirmed = this.#unconfirmed.filter(
+      ({ at, confirm }) => cells[at] === null || !confirm!(cells[at], this.#columns[at]!, record),
+    )
   }
 
   #summarize(cells: readonly unknown[], record: CellSource, emit: Emit): void {
@@ -84,7 +96,12 @@ export class Mapper {
     addRecord(summary, literals)
     for (let index = 0; index < this.#numeric.length; index++) {
       const at = this.#numeric[index]!
-      if (cells[at] !== null) addNumber(summary, index, this.#columns[at]!.number(cells[at], record))
+      if (cells[at] === null) continue
+      const column = this.#columns[at]!
+      const number = column.number(cells[at], record)
+      addNumber(summary, index, number)
+      // `reduce` checks this too, but cannot name the record.
+      if (number.length > 2) checkCurrencies(summary, index, column.name)
     }
     if (this.#held === undefined) emit(summaryKey(this.#mark + group), summary)
     for (let index = 0; index < this.#distinct.length; index++) {

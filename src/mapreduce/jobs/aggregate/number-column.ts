@@ -2,8 +2,7 @@
  * NumberColumn converts the cells of a column to exact decimals.
  *
  * Invariant: without the `decimal` parameter, an ambiguous cell is read with a decimal point and reported, as is every
- * decimal mark that a cell proves. The job then fails or warns unless the column confirms the point
- * (column-findings.ts).
+ * decimal mark that a cell proves. The job then fails unless the column confirms the point (column-findings.ts).
  */
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { quote } from '../../../base/values/raw-text.js'
@@ -28,14 +27,15 @@ export class NumberColumn extends Column {
     const number = this.tryNumber(cell, record)
     if (number !== undefined) return number
     const text = typeof cell === 'number' ? String(cell) : cellText(cell)
-    const reason = readingsOf(text).length > 0 && this.#decimal ? ` with \`decimal: '${this.#decimal}'\`` : ''
-    throw new InvalidArgumentError(
-      `${quote(text)} in the column ${quote(this.name)} is not a number${reason}`,
-      'INVALID_VALUE',
-    )
+    throw this.#notANumber(text, ': exclude it with != in an earlier `where`, or set `skipBadRecords`')
   }
 
-  /** Returns undefined if the cell is not a number. */
+  #notANumber(text: string, advice: string): InvalidArgumentError {
+    const message = `${quote(text)} in the column ${quote(this.name)} is not a number${advice}`
+    return new InvalidArgumentError(message, 'INVALID_VALUE')
+  }
+
+  /** Returns undefined if the cell is not a number. Throws `INVALID_VALUE` if it is one with the other decimal mark. */
   tryNumber(cell: unknown, record: CellSource): Decimal | undefined {
     if (typeof cell === 'bigint' || Number.isSafeInteger(cell)) return [cell as number | bigint, 0]
     if (typeof cell !== 'string') return Number.isFinite(cell) ? parseDecimal(String(cell)) : undefined
@@ -43,12 +43,15 @@ export class NumberColumn extends Column {
     if (short !== undefined && (short[1] === 0 || (this.#isPointSettled && (this.#decimal || short[1] !== 3))))
       return short
     const readings = readingsOf(cell)
+    if (readings.length === 0) return undefined
     const reading = this.#decimal === undefined ? readings[0] : readingWith(readings, this.#decimal)
-    if (this.#decimal === undefined && reading?.mark !== undefined) {
-      const finding = readings.length === 1 ? reading.mark : cell.includes('.') ? '.?' : ',?'
+    if (reading === undefined) throw this.#notANumber(cell, ` with \`decimal: '${this.#decimal}'\``)
+    if (this.#decimal === undefined && reading.mark !== undefined) {
+      const finding = readings.length === 1 ? reading.mark : 'ambiguous'
       this.report(finding, record, cell)
       if (finding === '.') this.#isPointSettled = true
     }
-    return reading && parseDecimal(reading.plain)
+    const number = parseDecimal(reading.plain)
+    return reading.currency === undefined ? number : [number[0], number[1], reading.currency]
   }
 }

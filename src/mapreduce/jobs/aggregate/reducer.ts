@@ -8,7 +8,7 @@ import type { AggregateRow } from '../../api/aggregate-params.js'
 import { divide, toNumber } from './decimal.js'
 import { cellsOfKey, columnOfKey, lastKey } from './group-keys.js'
 import type { Aggregate, Query } from './query.js'
-import { literalBit, merge, numbersOf, type Summary } from './summary.js'
+import { checkCurrencies, literalBit, merge, numbersOf, type Summary } from './summary.js'
 
 type Cell = AggregateRow[string]
 
@@ -42,6 +42,7 @@ export class Reducer {
   #rowOf(cells: readonly string[], summaries: Iterable<Summary>): AggregateRow {
     let total: Summary | undefined
     for (const summary of summaries) total = total === undefined ? summary : merge(total, summary)
+    for (const [index, name] of this.#query.numeric.entries()) checkCurrencies(total!, index, name, cells)
     const row: Record<string, Cell> = {}
     for (const [index, name] of this.#query.by.entries()) {
       const text = cells[index]!

@@ -3,19 +3,24 @@
  * which is cheap to check and to copy:
  *
  *     summary := records, literals, column*
- *     column  := count of numbers, units of the sum, scale of the sum, minimum, maximum
+ *     column  := count of numbers, units of the sum, scale of the sum, minimum, maximum, currencies
  *
  * `literals` has a bit for each of the first 30 key cells, which is set if the cell was a number or a boolean in every
- * record.
+ * record. `currencies` is 0 for none, or else the first two in sort order, which suffice to refuse a mixture.
  *
  * Invariant: merging is exact, associative and commutative, so the result does not depend on how the input was split.
  */
+import { InvalidArgumentError } from '../../../base/errors.js'
+import { quote } from '../../../base/values/raw-text.js'
 import { add, type Decimal, toNumber } from './decimal.js'
 
-export type Summary = [records: number, literals: number, ...columns: (number | bigint)[]]
+export type Summary = [records: number, literals: number, ...columns: (number | bigint | string)[]]
+type Numeric = number | bigint
 
 const firstColumn = 2
-const columnLength = 5
+const columnLength = 6
+/** No currency contains this character. */
+const between = ' '
 
 export function literalBit(keyIndex: number): number {
   return keyIndex < 30 ? 1 << keyIndex : 0
@@ -35,18 +40,33 @@ export function addRecord(summary: Summary, literals: number): void {
 export function addNumber(summary: Summary, column: number, exact: Decimal): void {
   const value = toNumber(exact)
   addToColumn(summary, firstColumn + column * columnLength, 1, exact, value, value)
+  if (exact[2] !== undefined) addCurrencies(summary, firstColumn + column * columnLength, exact[2])
 }
 
-function addToColumn(
-  summary: Summary,
-  at: number,
-  count: number,
-  sum: Decimal,
-  min: number | bigint,
-  max: number | bigint,
-): void {
-  if (summary[at] === 0 || min < summary[at + 3]!) summary[at + 3] = min
-  if (summary[at] === 0 || max > summary[at + 4]!) summary[at + 4] = max
+function addCurrencies(summary: Summary, at: number, added: string): void {
+  const known = summary[at + 5] || added
+  summary[at + 5] =
+    known === added ? added : [...new Set(`${known}${between}${added}`.split(between))].sort().slice(0, 2).join(between)
+}
+
+/** Throws `INVALID_VALUE` if the numbers of a column have different currencies. `cells` is the key of their group, if it is wanted. */
+export function checkCurrencies(summary: Summary, column: number, name: string, cells?: readonly string[]): void {
+  const currencies = summary[firstColumn + column * columnLength + 5]
+  if (typeof currencies === 'string' && currencies.includes(between))
+    throw new InvalidArgumentError(
+      `The column ${quote(name)} has amounts in ${currencies
+        .split(between)
+        .map((each) => quote(each))
+        .join(
+          ' and ',
+        )} in ${cells ? `the group ${quote(cells.join())}` : 'one group'}: separate the currencies with \`by\` or \`where\`, or write one currency in one way`,
+      'INVALID_VALUE',
+    )
+}
+
+function addToColumn(summary: Summary, at: number, count: number, sum: Decimal, min: Numeric, max: Numeric): void {
+  if (summary[at] === 0 || min < (summary[at + 3] as Numeric)) summary[at + 3] = min
+  if (summary[at] === 0 || max > (summary[at + 4] as Numeric)) summary[at + 4] = max
   summary[at] = (summary[at] as number) + count
   const before = summary[at + 1]
   const units = sum[0]
@@ -67,18 +87,26 @@ function addToColumn(
 
 export function numbersOf(summary: Summary, column: number) {
   const at = firstColumn + column * columnLength
-  return { count: summary[at] as number, sum: sumAt(summary, at), min: summary[at + 3]!, max: summary[at + 4]! }
+  return {
+    count: summary[at] as number,
+    sum: sumAt(summary, at),
+    min: summary[at + 3] as Numeric,
+    max: summary[at + 4] as Numeric,
+  }
 }
 
 function sumAt(summary: Summary, at: number): Decimal {
-  return [summary[at + 1]!, summary[at + 2] as number]
+  return [summary[at + 1] as Numeric, summary[at + 2] as number]
 }
 
 /** Merges `right` into `left`, and returns `left`. */
 export function merge(left: Summary, right: Summary): Summary {
   left[0] += right[0]
   left[1] &= right[1]
-  for (let at = firstColumn; at < right.length; at += columnLength)
-    if (right[at] !== 0) addToColumn(left, at, right[at] as number, sumAt(right, at), right[at + 3]!, right[at + 4]!)
+  for (let at = firstColumn; at < right.length; at += columnLength) {
+    if (right[at] === 0) continue
+    addToColumn(left, at, right[at] as number, sumAt(right, at), right[at + 3] as Numeric, right[at + 4] as Numeric)
+    if (right[at + 5] !== 0) addCurrencies(left, at, right[at + 5] as string)
+  }
   return left
 }

@@ -1,17 +1,23 @@
 /**
- * Compares dates and times in ISO 8601, to the nanosecond.
+ * Compares dates and times to the nanosecond. Other spellings than ISO 8601 are converted first (date-spellings.ts).
  *
  * Invariants:
  * 1. An operand that is a day or a month equals every time within it, on the cell's own calendar.
- * 2. Time zones apply only if both sides have one. The time zone of the machine never matters.
+ * 2. Two times with zones are instants. An operand without a zone is in UTC if the cell is. Otherwise, if only one side
+ *    has a zone, the two have an order only if no zone could change it. The time zone of the machine never matters.
  */
+import { datesOf } from './date-spellings.js'
+
 const dayMs = 86_400_000
+/** The largest difference between two time zones. */
+const zonesMs = 26 * 3_600_000
 /** A month or a day: `2026-05` or `2026-05-01`. */
-const period = /^\d{4}-(?:0[1-9]|1[0-2])(?:-\d\d)?$/
+const period = /^\d{4}-(?:0[1-9]|1[0-2])(?:-(?:0[1-9]|[12]\d|3[01]))?$/
 /** A date, alone or before a time of day. */
-const dated = /^\d{4}-\d\d-\d\d(?:$|[T ])/
-/** A time of day, from `9` to `09:30:15.25+02:00`. */
-const clock = /^([01]?\d|2[0-4])(?::([0-5]\d)(?::([0-5]\d|60)(?:[.,](\d+))?)?)? ?(Z|UTC|([-+])(\d\d)(?::?(\d\d))?)?$/i
+const dated = /^\d{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12]\d|3[01])(?:$|[T ])/
+/** A time of day, from `9` to `09:30:15.25+02:00` or `9:30 PM`. */
+const clock =
+  /^([01]?\d|2[0-4])(?::([0-5]\d)(?::([0-5]\d|60)(?:[.,](\d+))?)?)?\s?(?:([AP])M ?)?(Z|UTC|GMT|([-+])(\d\d)(?::?(\d\d))?)?$/i
 /** A date and a time of day whose text order is their order in time: `2026-05-01T09:30:15Z`. */
 const sortableUtc = /^.{11}(?!24)\d\d:\d\d[:.\d]*Z$/
 const sortableUtcOrLocal = /^.{11}(?!24)\d\d:\d\d[:.\d]*Z?$/
@@ -39,36 +45,42 @@ function parseTime(text: string): Time | undefined {
   const found = clock.exec(hasDate ? text.slice(dateLength + 1) || '0' : text)
   const day = hasDate ? new Date(text.slice(0, dateLength)).getTime() : 0
   if (found === null || Number.isNaN(day)) return undefined
-  const [, hours, minutes = 0, seconds = 0, digits = 0, zone, sign, zoneHours = 0, zoneMinutes = 0] = found
-  const ms = day + ((+hours! * 60 + +minutes) * 60 + +seconds) * 1000
+  const [, hours, minutes = 0, seconds = 0, digits = 0, half, zone, sign, zoneHours = 0, zoneMinutes = 0] = found
+  const hour = half === undefined || +hours! > 12 ? +hours! : (+hours! % 12) + (/p/i.test(half) ? 12 : 0)
+  const ms = day + ((hour * 60 + +minutes) * 60 + +seconds) * 1000
   const offsetMs = zone === undefined ? undefined : (+zoneHours * 60 + +zoneMinutes) * (sign === '-' ? -60_000 : 60_000)
   return { hasDate, ms, offsetMs, fraction: Number(`0.${digits}`) }
 }
 
-export const isTime = (text: string): boolean => period.test(text) || parseTime(text) !== undefined
-
-/**
- * Whether a cell that is not a valid time begins with the same fields as the operand, at the same widths, so that its
- * text order is meaningful. Examples are `2025`, the season `2012-13` and the duration `45:10`.
- */
-export function sortsLike(cell: string, operand: string): boolean {
-  const [shorter, longer] = [cell, operand].map((text) => text.replace(/\d/g, '0')).sort() as [string, string]
-  return longer.startsWith(shorter) && longer[shorter.length] !== '0' && !/\d ?[ap]\.?m\b/i.test(cell)
+/** Returns the ISO spelling of a date that has one meaning, and any other text as it is. */
+function isoOf(text: string): string {
+  const dates = datesOf(text)
+  return dates.length === 1 ? dates[0]! : text
 }
 
-/**
- * Orders a cell relative to an operand: negative if the cell is earlier, and undefined if it is not such a time. It
- * calls `onZone` if the order may depend on a time zone that one side lacks.
- */
-type TimeOrder = (cell: string, onZone: () => void) => number | undefined
+export function isTime(text: string): boolean {
+  const iso = isoOf(text)
+  return period.test(iso) || parseTime(iso) !== undefined
+}
+
+/** Stands for an order that depends on a time zone that one side lacks. */
+export const zoneNeeded = Symbol('zone needed')
+
+/** Orders a cell relative to an operand: negative if the cell is earlier, and undefined if it is not such a time. */
+type TimeOrder = (cell: string) => number | typeof zoneNeeded | undefined
 
 /** `operand` must pass `isTime`. */
 export function timeOrder(operand: string): TimeOrder {
+  const orderOf = isoOrder(isoOf(operand))
+  return (cell) => orderOf(cell) ?? orderOf(isoOf(cell))
+}
+
+function isoOrder(operand: string): TimeOrder {
   const time = period.test(operand) ? undefined : parseTime(operand)
   if (time === undefined) return periodOrder(operand)
-  if (!time.hasDate) return (cell, onZone) => compareParsed(cell, time, onZone)
+  if (!time.hasDate) return (cell) => compareParsed(cell, time)
   const compareText = textOrder(time)
-  return (cell, onZone) => compareText(cell) ?? compareParsed(cell, time, onZone)
+  return (cell) => compareText(cell) ?? compareParsed(cell, time)
 }
 
 /** The times within a day or a month are those whose text begins with it. */
@@ -104,16 +116,13 @@ function textOrder({ ms, offsetMs }: Time): (cell: string) => number | undefined
   }
 }
 
-function compareParsed(text: string, operand: Time, onZone: () => void): number | undefined {
+function compareParsed(text: string, operand: Time): ReturnType<TimeOrder> {
   const cell = parseTime(text)
   if (cell === undefined) return compareInfinite(text)
   if (cell.hasDate !== operand.hasDate) return undefined
   let differenceMs = cell.ms - operand.ms
-  if (operand.offsetMs === undefined) {
-    // An operand without a zone is taken to mean UTC if the cell is in UTC.
-    if (cell.offsetMs !== undefined && cell.offsetMs !== 0) onZone()
-  } else if (cell.offsetMs === undefined) onZone()
-  else differenceMs += operand.offsetMs - cell.offsetMs
+  if (operand.offsetMs !== undefined && cell.offsetMs !== undefined) differenceMs += operand.offsetMs - cell.offsetMs
+  else if ((operand.offsetMs !== undefined || cell.offsetMs) && Math.abs(differenceMs) <= zonesMs) return zoneNeeded
   return differenceMs || cell.fraction - operand.fraction
 }
 
