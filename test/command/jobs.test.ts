@@ -178,7 +178,12 @@ describe('quorate map and reduce', () => {
   const moduleOf = (functions: string, from = library) =>
     `import { defineJob } from '${from}'\nexport default defineJob({ name: 'a', map() {}, reduce() {}, ${functions} })`
   const told: [filter: string, functions: string, input: string | Buffer, message: string][] = [
-    ['reduce', 'reduce: (key, all) => [...all].length / [...all].length', 'a\t1\n', 'key "a": the values of a key can'],
+    [
+      'reduce',
+      'stream: true, reduce: (key, all) => [...all].length / [...all].length',
+      'a\t1\n',
+      'key "a": the values of a key can',
+    ],
     ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
     ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
     ['map', 'input: "json"', `${'1\n'.repeat(140_000)}{\n`, 'standard input:140001: "{"'],
@@ -220,7 +225,7 @@ describe('quorate map and reduce', () => {
 
   const orders = 'customer;amount\n2;9\n1;"1\n0"\n3;5\n'
   const joining = `import { defineJoin } from '${new URL('join.js', library)}'
-    export default defineJoin({ name: 'a', input: 'csv', keep: 'left', join: (order, who) => [order.amount, who?.name],
+    export default defineJoin({ name: 'a', input: 'csv', keep: 'left', join: (order, who) => [order.amount, who?.name ?? null],
       left: ({ key, value }) => key === 'orders.csv' ? value.customer : undefined, right: ({ value }) => value.id })`
   for (const [what, job, ...files] of [
     ['a join of CSV files', 'join.mjs', 'orders.csv', 'customers.csv.gz'],

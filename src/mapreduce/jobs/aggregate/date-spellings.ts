@@ -5,6 +5,7 @@
  * month follows from a leading year, from points, from the name of the month, or from a day above 12.
  */
 const months = 'january february march april may june july august september october november december'.split(' ')
+const monthDays = [31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
 
 /** What may follow a date: nothing, or a time of day. */
 const end = /(?:$|(?:T|,? +)(?=\d))/.source
@@ -39,6 +40,8 @@ export function datesOf(text: string): string[] {
 /** Returns no date if the calendar lacks it. */
 function dateOf(year: string, month: string, day: string, time: string): string[] {
   const number = /\d/.test(month) ? +month : months.findIndex((name) => name.startsWith(month.toLowerCase())) + 1
-  if (number < 1 || number > 12 || +day < 1 || +day > new Date(Date.UTC(+year, number, 0)).getUTCDate()) return []
+  const isLeap = +year % 4 === 0 && (+year % 100 !== 0 || +year % 400 === 0)
+  const days = number === 2 && isLeap ? 29 : (monthDays[number - 1] ?? 0)
+  if (+day < 1 || +day > days) return []
   return [`${year}-${`${number}`.padStart(2, '0')}-${day.padStart(2, '0')}${time && ` ${time}`}`]
 }
