@@ -180,9 +180,9 @@ describe('quorate map and reduce', () => {
   const told: [filter: string, functions: string, input: string | Buffer, message: string][] = [
     [
       'reduce',
-      'stream: true, reduce: (key, all) => [...all].length / [...all].length',
+      'streamValues: true, reduce: (key, all) => [...all].length / [...all].length',
       'a\t1\n',
-      'key "a": the values of a key can',
+      'key "a": streamed values can',
     ],
     ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
     ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
