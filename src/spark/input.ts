@@ -6,6 +6,7 @@
 import { resolve } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { RecordKind } from '../mapreduce/api/data-formats.js'
+import type { InputFormat } from '../mapreduce/api/input.js'
 import type { FileState } from '../mapreduce/plan/file-sources.js'
 import { listInput } from '../mapreduce/plan/list-input.js'
 import type { Channel } from './channel.js'
@@ -20,10 +21,10 @@ export const fileCostBytes = 64 * 1024
 export async function listForExecutors(
   channel: Channel,
   paths: readonly string[],
-  records: RecordKind,
+  reading: { readonly records: RecordKind; readonly inputFormat: InputFormat | undefined },
   signal: AbortSignal,
 ): Promise<FileState[]> {
-  const files = await listInput(paths, { records, signal, open: (origin) => new HadoopFiles(channel, origin) })
+  const files = await listInput(paths, { ...reading, signal, open: (origin) => new HadoopFiles(channel, origin) })
   return files.map(({ fileSystem, copy: _copy, ...file }) => {
     if (file.isReadOnce)
       throw new InvalidArgumentError(

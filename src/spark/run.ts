@@ -146,7 +146,7 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
   // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
   const partsDirectory = `${temporary}-parts`
   try {
-    const files = await listForExecutors(channel, paths, records, signal)
+    const files = await listForExecutors(channel, paths, { records, inputFormat: job.input.inputFormat }, signal)
     await starting
     // The driver removes these when it stops. It must not empty a local directory that this process may be committing.
     for (const path of isLocalOutput ? [`file://${partsDirectory}`] : [temporary, partsDirectory])

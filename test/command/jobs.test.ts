@@ -63,15 +63,6 @@ describe('quorate run', () => {
       expect(done.stderr).to.include('loaded').and.include('"Rome:2:3": the row has 3 cells')
     }))
 
-  it('shows a warning about one file even if many other files cause a different warning', () =>
-    withTempDirectory(async (directory) => {
-      for (let name = 0; name < 120; name++) await writeFile(join(directory, `${name}.csv`), 'Title\na,b\nx,1\n')
-      await writeFile(join(directory, 'z.csv'), 'a,b\nTotal,1\n')
-      const warnings = quorate(directory, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
-      expect(warnings).to.have.length(11)
-      expect(warnings.join()).to.include('z.csv:2: "Total,1"')
-    }))
-
   it('keeps the digits of a long id in --params', async () => {
     const paramsOf = async (text: string) => (await findRunJob('remote', [], { params: text }, true)).params
     expect(await paramsOf('{"id":1311870245190434817}')).to.deep.equal({ id: 1311870245190434817n })

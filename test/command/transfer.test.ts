@@ -273,9 +273,8 @@ describe('quorate import', () => {
       await writeFile(join(directory, 'in.csv.gz'), gzipSync(Buffer.from(text, 'utf16le')))
       const shown = await onTerminal(
         directory,
-        'quorate import in.csv.gz --key id --prefix c/ --keep-last --local data',
+        'quorate import in.csv.gz --key ID --prefix c/ --keep-last --local data',
       )
-      expect(shown).to.match(/in\.csv\.gz:3: .+ are skipped: override with --header-line\n/)
       expect(shown).to.include('skipped 1 record whose key occurs again').and.include('2 of 2 keys imported')
       await using store = await openLocal({ location: join(directory, 'data') })
       const rows = await store.kv.view('c/').getMany(['1', '2'])
@@ -293,7 +292,8 @@ describe('quorate import', () => {
       const cases: [content: string | Buffer, options: string, error: RegExp][] = [
         [`${long}1500,again\n`, '--key id', /:3002: .+ the key "1500" is already in \d:1502: /],
         ['id,name\n1,a\n,b\n', '--key id', /:3: .+ the key column "id" is empty/],
-        ['id,name\n1,a\n', '--key ID', /:2: .+ no column "ID" for --key; the columns are: id, name/],
+        ['id,name\n1,a\n', '--key nr', /:2: .+ no column "nr" for --key; the columns are: id, name/],
+        ['id,n\n1,2\nTotal,2\n', '--key id', /:3: .+ a total .+ --keep-rows totals/],
         [`${good}\n{"key":"b","value":""`, '', /:3: .+ not valid JSON/],
         [`${good}{"key":"quorate/job/x","value":""}`, '', /:2: .+ reserved/],
         [`${good}{"key":"b","value":"123"}`, '--max-value-bytes 2', /:2: .+ has 3 bytes, but the limit is 2/],
@@ -311,12 +311,12 @@ describe('quorate import', () => {
       expect(await readdir(directory)).to.have.length(cases.length)
     }))
 
-  it('skips a row of quoted empty cells with a warning', () =>
+  it('skips a row of quoted empty cells', () =>
     withTempDirectory(async (directory) => {
       await writeFile(join(directory, 'rows'), '"id","name"\n"1","a"\n"",""\n')
       const { out, error } = await inProcess(directory, 'import rows --key id --local data'.split(' '))
       expect(out).to.include('1 key imported')
-      expect(error).to.match(/:3: .+ are skipped/)
+      expect(error).to.equal('')
     }))
 
   it('refuses a line that it could store only by guessing', () => {

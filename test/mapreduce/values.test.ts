@@ -338,8 +338,9 @@ describe('the values of a job', () => {
       expect(await pairsOf('sort', { input: fromItems(['\ufffd']) })).to.deep.equal([['\ufffd', 1]])
     })
 
-    it('make word-count warn', async () => {
-      expect((await run('word-count', { input: fromFiles(path) })).warnings.join()).to.include('is not UTF-8')
+    it('fail word-count, with their line', async () => {
+      const error = await run('word-count', { input: fromFiles(path) }).catch(String)
+      expect(error).to.match(/:1: .*is not UTF-8.*`encoding/)
     })
   })
 })

@@ -17,7 +17,7 @@ const largest = '999999999999'
 const timeout = `--timeout-ms ${largest}`
 const cluster = `--seeds SEED --transport tcp.mjs ${timeout}`
 const dialect =
-  "--encoding windows-1252 --separator | --header-line 2 --columns x,y --quote ' --escape \\ --comment % --extra-cells ignore"
+  "--encoding windows-1252 --separator | --header-line 2 --columns x,y --quote ' --escape \\ --comment % --extra-cells ignore --keep-rows short,totals"
 const onBoth = (line: string, printed: RegExp): Case[] => [
   [`${line} ${cluster}`, printed],
   [`${line} --local local ${timeout}`, printed],

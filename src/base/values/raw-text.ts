@@ -22,8 +22,12 @@ export function mayBeLossy(text: string): boolean {
 }
 
 /** Returns the content of a record without loss. */
-export function exactTextOf(record: { readonly text: string; readonly bytes: Uint8Array }): string | RawText {
-  const { text } = record
+export function exactTextOf(record: {
+  readonly text: string
+  readonly lossyText?: string
+  readonly bytes: Uint8Array
+}): string | RawText {
+  const text = record.lossyText ?? record.text
   return mayBeLossy(text) ? exactText(record.bytes, text) : text
 }
 

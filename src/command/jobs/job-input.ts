@@ -10,9 +10,10 @@ export const inputOptions = {
   'header-line': 'the line number of the CSV header (default: detected)',
   columns: 'comma-separated column names, for CSV without a header',
   quote: `the character that encloses CSV cells: ", ' or none (default: detected)`,
-  escape: 'how CSV escapes a quote: " (doubled), \\ (Spark) or mysql (default: detected)',
-  comment: 'the character that starts a comment line in CSV, or none (default: detected)',
-  'extra-cells': 'what to do with CSV cells beyond the header: fail, keep or ignore (default: detected)',
+  escape: 'how CSV escapes a quote: " (doubled), \\ (Spark) or mysql (default: " or \\, detected)',
+  comment: 'the character that starts a comment line in CSV, or none',
+  'extra-cells': 'what to do with CSV cells beyond the header: fail (default), keep or ignore',
+  'keep-rows': 'comma-separated kinds of unusual CSV rows to read as data: short, totals, headers or empty',
 }
 
 /** The input of `run --prefix`: the keys of the store with that prefix. */
@@ -42,6 +43,7 @@ export async function inputOf(paths: readonly string[], cliOptions: CliOptions):
     escape: cliOptions['escape']?.replace(/^\\\\$/, '\\'),
     comment: cliOptions['comment']?.replace(/^none$/, ''),
     extraCells: cliOptions['extra-cells'],
+    keepRows: cliOptions['keep-rows']?.split(',').map((kind) => kind.trim()),
   } as FromFilesOptions
   if (paths.length === 0)
     throw new InvalidArgumentError(

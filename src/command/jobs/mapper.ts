@@ -55,9 +55,7 @@ export class FilterMapper {
   }
 
   async #mapSplit(split: HeldSplit, kind: RecordKind): Promise<void> {
-    const { filter } = this.#options
-    const warn = (text: string): void => filter.warn(`${reader.positionOf(undefined)}: ${text}`)
-    const reader = new RecordReader(await split.read(0, split.length), kind, warn, this.#readOptions)
+    const reader = new RecordReader(await split.read(0, split.length), kind, this.#readOptions)
     try {
       await this.#loop.run(reader)
     } catch (cause) {

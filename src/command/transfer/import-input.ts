@@ -7,7 +7,6 @@
  * 2. An invalid record is skipped and counted, or is an error `INVALID_RECORD` that names its file and line.
  * 3. Memory use is bounded by one split of the input and the buffer of the sort.
  */
-import { isUtf8 } from 'node:buffer'
 import { commonLength, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
@@ -16,6 +15,7 @@ import { defaultLimits } from '../../kv/limits.js'
 import { ownPrefix } from '../../kv/reserved-keys.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
 import { defineJob, type InputRecord } from '../../mapreduce/api/job.js'
+import { findColumn } from '../../mapreduce/formats/column-names.js'
 import type { CsvReadOptions } from '../../mapreduce/formats/csv.js'
 import { RecordReader } from '../../mapreduce/formats/entries.js'
 import { resolvePosition } from '../../mapreduce/plan/input-position.js'
@@ -51,8 +51,9 @@ export class ImportInput {
   readonly #options: ImportInputOptions
   readonly #kind: 'csv' | 'lines'
   readonly #sort: ExternalSort
-  readonly #warned = new Set<string | number>()
   #splits: readonly HeldSplit[] = []
+  /** Whether the input has been read once, so that its skipped records have been reported. */
+  #isChecked = false
   /** The number of distinct keys. */
   keys = 0
   /** The longest prefix that all keys share, or undefined if there is no key. */
@@ -78,6 +79,7 @@ export class ImportInput {
       this.#sort.add(entry.key, [number, entry.value, entry.ttlMs ?? 0] satisfies Sorted)
       entries++
     })
+    this.#isChecked = true
     await this.#eachGroup((key, values) => {
       this.keys++
       const shared = this.commonPrefix ?? Buffer.from(key)
@@ -120,24 +122,22 @@ export class ImportInput {
   #entryOf(record: InputRecord): Entry | undefined {
     const { csv, maxValueBytes } = this.#options
     if (csv === undefined) {
-      const { bytes } = record
-      checkLineSize(bytes, maxValueBytes)
-      if (!isUtf8(bytes))
-        throw new InvalidArgumentError('the text is not UTF-8: specify its encoding, as in --encoding windows-1252')
+      checkLineSize(record.bytes, maxValueBytes)
       const line = record.text.trim()
       return line === '' ? undefined : parseEntry(line)
     }
     const row = record.value as Readonly<Record<string, string>>
     const column = JSON.stringify(csv.column)
-    if (!Object.hasOwn(row, csv.column)) {
+    const name = Object.hasOwn(row, csv.column) ? csv.column : findColumn(csv.column, Object.keys(row))
+    if (name === undefined) {
       const names = Object.keys(row).slice(0, maxListedColumns).join(', ')
       throw new InvalidArgumentError(`there is no column ${column} for --key; the columns are: ${names}`)
     }
-    const cell = row[csv.column]!
+    const cell = row[name]!
     if (cell.trim() === '') throw new InvalidArgumentError(`the key column ${column} is empty`)
     // A row that is only a little too large is converted, so that the error has the exact size of its value.
     let length = 0
-    for (const name in row) length += row[name]!.length
+    for (const each in row) length += row[each]!.length
     if (length > 2 * maxValueBytes)
       throw new InvalidArgumentError(
         `the value has over ${length} bytes, but the limit is ${maxValueBytes}: ${limitAdvice}`,
@@ -181,18 +181,14 @@ export class ImportInput {
     let skipped = 0
     for (const split of this.#splits) {
       this.#options.signal.throwIfAborted()
-      const warnings: [position: string, text: string, skip?: number][] = []
-      const onWarning = (text: string) => void warnings.push([reader.positionOf(undefined)!, text])
-      const bytes = await split.read(0, split.length)
-      // The only warning about lines concerns their encoding, which is an error here.
-      const listener = this.#kind === 'csv' ? onWarning : undefined
-      const reader: RecordReader = new RecordReader(bytes, this.#kind, listener, readOptions)
+      const skips: [position: string, reason: string][] = []
+      const reader = new RecordReader(await split.read(0, split.length), this.#kind, readOptions)
       /** The record that is being visited. Without one, an error comes from the reader. */
       let current: InputRecord | undefined
       const locate = () => resolvePosition(reader.positionOf(current)!, split)
       reader.maySkip = (error) => {
         if (!(error instanceof InvalidArgumentError) || ++skipped > skipBadRecords) return false
-        if (skipped <= maxListedSkips) warnings.push([reader.positionOf(current)!, error.message, skipped])
+        if (skipped <= maxListedSkips) skips.push([reader.positionOf(current)!, error.message])
         return true
       }
       const entryOf = (record: InputRecord): Entry | undefined => {
@@ -219,14 +215,9 @@ export class ImportInput {
           skipBadRecords > 0 && skipped > skipBadRecords ? `; --skip-bad-records allows only ${skipBadRecords}` : ''
         throw new InvalidArgumentError(`${await locate()}: ${messageOf(cause)}${limit}`, 'INVALID_RECORD', { cause })
       } finally {
-        for (const [position, text, skip] of warnings) {
-          if (!this.#warned.has(skip ?? text))
-            warn(
-              'import',
-              `${skip ? 'skipped ' : ''}${await resolvePosition(position, split)}: ${withFlags(text, inputOptions)}`,
-            )
-          this.#warned.add(skip ?? text)
-        }
+        if (!this.#isChecked)
+          for (const [position, reason] of skips)
+            warn('import', `skipped ${await resolvePosition(position, split)}: ${withFlags(reason, inputOptions)}`)
       }
       showProgress(`${countOf(records, 'record')} checked`)
     }

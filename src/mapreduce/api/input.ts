@@ -42,16 +42,25 @@ export interface CsvOptions {
    * How special characters are escaped. `"`: a quote inside a quoted cell is doubled, as the standard says. `\`: it has
    * a backslash before it, as Spark writes it. `mysql`: a backslash escapes separators, line breaks and quotes in all
    * cells, and `\t`, `\n`, `\r` and `\0` are control characters, as MySQL and PostgreSQL's text format write them.
-   * Default: detected.
+   * Default: `"`, or `\` if only that gives complete rows.
    */
   readonly escape?: '"' | '\\' | 'mysql' | undefined
-  /** The ASCII character that starts a comment line, or the empty string if no line is a comment. Default: detected. */
+  /**
+   * The ASCII character that starts a comment line, or the empty string if no line is a comment. Default: lines that
+   * start with `#` are skipped above the header, and are bad records below it if they look like comments.
+   */
   readonly comment?: string | undefined
   /**
    * What happens to a row with more cells than the header. `fail`: it is a bad record. `keep`: the further cells are
-   * named by their position, such as `column_4`. `ignore`: they are dropped. Default: detected.
+   * named by their position, such as `column_4`. `ignore`: they are dropped. Default: `fail`.
    */
   readonly extraCells?: 'fail' | 'keep' | 'ignore' | undefined
+  /**
+   * The kinds of rows that are records, although they do not look like data. `short`: rows with fewer cells than the
+   * header, whose missing cells are empty. `totals`: rows that start with a word such as "Total". `headers`: rows with
+   * the names of the header. `empty`: rows of empty cells or dashes. Default: none.
+   */
+  readonly keepRows?: readonly ('short' | 'totals' | 'headers' | 'empty')[] | undefined
 }
 
 export const inputFormats = ['csv', 'json', 'jsonl', 'parquet'] as const
@@ -59,6 +68,7 @@ export const csvChoices = {
   quote: ['"', "'", ''],
   escape: ['"', '\\', 'mysql'],
   extraCells: ['fail', 'keep', 'ignore'],
+  keepRows: ['short', 'totals', 'headers', 'empty'],
 } as const
 
 /** The format of input files. `jsonl` is like `json`, except that a file that is one array is one record. */
@@ -149,7 +159,8 @@ export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<
  *
  * A path may be an `s3://` URL, also with a pattern. Each node reads its own ranges if its `jobStorage` allows them.
  *
- * Files may be compressed with gzip or zstd, and encoded in UTF-8 or UTF-16. Use `encoding` for any other encoding.
+ * Files may be compressed with gzip or zstd. They are read as UTF-8, unless a byte order mark or `encoding` names
+ * another encoding.
  *
  * @throws InvalidArgumentError if a path is empty or an option is invalid. A file that cannot be read fails the job
  * with `INPUT_UNREADABLE`.
@@ -181,9 +192,10 @@ export function fromFiles(
 
 /** Validates the CSV options. Returns undefined if none is set. */
 function checkCsv(options: CsvOptions): CsvOptions | undefined {
-  const { separator, headerLine, columns, ...dialect } = options
+  const { separator, headerLine, columns, keepRows, ...dialect } = options
   const { quote, comment } = dialect
   for (const name of ['quote', 'escape', 'extraCells'] as const) checkChoice(name, options[name], csvChoices[name])
+  for (const kind of keepRows ?? []) checkChoice('keepRows', kind, csvChoices.keepRows)
   if (comment !== undefined && !/^[!#-~]?$/.test(comment))
     throw new InvalidArgumentError(
       `Expected \`comment\` to be one printable ASCII character other than a quote, or empty, got ${describe(comment)}`,
@@ -207,7 +219,13 @@ function checkCsv(options: CsvOptions): CsvOptions | undefined {
       `Expected \`columns\` to have at least one name, and at most ${maxColumnsBytes} bytes in total`,
     )
   if (Object.values(options).every((value) => value === undefined)) return undefined
-  return { separator, headerLine, columns: columns && [...columns], ...dialect }
+  return {
+    separator,
+    headerLine,
+    columns: columns && [...columns],
+    ...dialect,
+    ...(keepRows && { keepRows: [...new Set(keepRows)] }),
+  }
 }
 
 function checkChoice(name: string, value: string | undefined, choices: readonly string[]): void {

@@ -24,7 +24,10 @@ export interface InputRecord {
   readonly key: string
   /** The key as bytes. */
   readonly keyBytes: Uint8Array
-  /** The content as a string. Invalid UTF-8 becomes U+FFFD. A line does not include its line ending. */
+  /**
+   * The content as a string. A line does not include its line ending. If the content is not valid UTF-8, reading this
+   * property throws `INVALID_RECORD`.
+   */
   readonly text: string
   /** The content as bytes. */
   readonly bytes: Uint8Array
@@ -36,12 +39,15 @@ export interface InputRecord {
   /**
    * The parsed content. With `input: 'csv'`, it is an object that maps column names to strings. With `input: 'json'`,
    * it is the parsed value, and with `input: 'parquet'` the row as an object. With `fromJob`, it is the value that the
-   * previous job produced. From a view, `key` and `value` are decoded, as in `ViewRecord`.
+   * previous job produced. From a view, `key` and `value` are decoded, as in `ViewRecord`. An integer beyond 2^53 in
+   * JSON or Parquet is a bigint.
    */
   // biome-ignore lint/suspicious/noExplicitAny: only the job's author knows what a file contains.
   readonly value?: any
   /** The name of the record's input, if `fromKv` has several. */
   readonly source?: string | undefined
+  /** @internal Like `text`, but invalid UTF-8 becomes U+FFFD. Only a record that can be invalid has it. */
+  readonly lossyText?: string
   /** @internal Whether `key` and `value` are those of a view. */
   readonly isDecoded?: boolean
   /** @internal Whether `value` is a row of CSV, whose only form of null is an empty cell. */
@@ -123,13 +129,8 @@ export interface JobDefinition<
    */
   readonly writes?: ((kv: ViewFactory) => Writes) | undefined
   /**
-   * Whether integers beyond 2^53 in JSON or Parquet, such as 64-bit ids, arrive as bigints. Otherwise they are rounded
-   * to numbers, and the result has a warning. Default: false.
-   */
-  readonly exactNumbers?: boolean | undefined
-  /**
    * Returns the top-level fields of `value` that `map` reads. If a CSV or Parquet file has all of them, its other
-   * columns are not decoded, which is faster.
+   * columns are not decoded, which is faster. A column whose name differs only in letter case gets the name from here.
    */
   fields?: { method(params: Params): readonly string[] }['method'] | undefined
   /** Whether keys are strings (`text`, the default) or bytes. */

@@ -21,7 +21,7 @@ export type JoinKey = string | number | bigint | undefined
 export interface JoinSides<Out, Reads = unknown, Key = JoinKey>
   extends Pick<
     JobDefinition<string, unknown, Out, unknown, Reads>,
-    'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered' | 'reads' | 'writes'
+    'name' | 'input' | 'format' | 'sorted' | 'unordered' | 'reads' | 'writes'
   > {
   /**
    * Returns the join key of a record on the left side, or undefined for any other record. Null, NaN and an empty cell

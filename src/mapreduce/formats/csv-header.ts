@@ -1,14 +1,13 @@
 /**
  * Detects the separator of a CSV file and which row is its header, from the first rows.
  *
- * Invariant: a guess that skips content other than comments, or that takes a row for the header that may be something
- * else, comes with a warning.
+ * Invariant: a header comes with a doubt if it may be data, or if the rows above it may be more than titles.
  */
 import type { Buffer } from 'node:buffer'
 import { type CsvRules, RowReader } from './csv-rows.js'
 
 /** If two fit equally well, the earlier one wins, because commas also occur in numbers and prose. */
-export const separators = ['\t', ';', '|', ','] as const
+const separators = ['\t', ';', '|', ','] as const
 /** The separator for a file with one column: a character that does not occur in text. */
 export const noSeparator = '\x1f'
 const sampleRows = 100
@@ -36,10 +35,20 @@ export type RulesAndSeparator = Omit<CsvRules, 'separator'> & { readonly separat
 
 export const filledCells = ({ cells }: Row): number => cells.filter((cell) => cell !== '').length
 /** The number of cells up to and including the last non-empty one. */
-export const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
+const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
 const isNumeric = (cell: string): boolean => /^[-+]?\d[\d.,:/ -]*$/.test(cell)
 const hasNumbers = ({ cells }: Row): boolean => cells.some(isNumeric)
-const differs = (row: Row, cells: readonly string[]): boolean => cells.some((cell, at) => cell !== row.cells[at])
+/**
+ * Undoes what can differ in a repeated header: its letter case, quotes that a byte order mark hides, and the line breaks
+ * that an import keeps.
+ */
+export const asName = (cell = ''): string =>
+  cell
+    .replace(/^"(.*)"$/s, '$1')
+    .replace(/\r\n?/g, '\n')
+    .toLowerCase()
+const differs = (row: Row, cells: readonly string[]): boolean =>
+  cells.some((cell, at) => asName(cell) !== asName(row.cells[at]))
 const isComment = ({ cells }: Row): boolean =>
   /^#(?:[\s#]|$)/.test(cells[0]!) && (cells[0] !== '#' || cells.length === 1)
 
@@ -86,9 +95,9 @@ function guess(sample: Buffer, rules: CsvRules): Guess | undefined {
 }
 
 /** Parses the sample up to the first malformed row. With the wrong separator, the quotes may be invalid. */
-export function sampleOf(sample: Buffer, rules: CsvRules): Row[] {
+function sampleOf(sample: Buffer, rules: CsvRules): Row[] {
   const rows: Row[] = []
-  const reader = new RowReader(sample, rules, 0)
+  const reader = new RowReader(sample, rules)
   for (let start = 0; start < sample.length && rows.length < sampleRows; start = reader.end) {
     const kind = reader.read(start)
     // The last row may be truncated by the end of the sample.
@@ -122,7 +131,7 @@ export function withNarrowHeader(table: Table): Table {
   return { ...table, header: first }
 }
 
-export function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
+function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
   const numbers = cells.filter(isNumeric)
   // The columns of a pivot table are often named by years, months or dates, in order.
   const isSeries =
@@ -135,7 +144,7 @@ export function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
 }
 
 /** Whether a cell of the header occurs again in its column, or has the form of the numbers, codes or addresses there. */
-export function resemblesRows({ rows, header }: Table): boolean {
+function resemblesRows({ rows, header }: Table): boolean {
   const { cells } = rows[header]!
   const below = rows.slice(header + 1, header + 21).filter((row) => differs(row, cells))
   const isLikeColumn = (cell: string, at: number): boolean =>
@@ -159,16 +168,46 @@ export function rivalSeparator(sample: Buffer, rules: RulesAndSeparator, table: 
   })
 }
 
-export const noHeaderWarning =
-  'this row is used as the header, but looks like data: if the file has no header, set `columns`'
+/** Whether the first row below a header has units or further names: other gaps, and only words above the numbers. */
+function continuesHeader({ cells: names }: Row, [next, ...below]: readonly Row[]): boolean {
+  if (next === undefined || below.length < 2 || next.cells.length !== names.length || hasNumbers(next)) return false
+  const isAboveNumbers = (cell: string, at: number): boolean =>
+    /^[^-=\\]/.test(cell) && below.every((row) => isNumeric(row.cells[at] ?? ''))
+  return next.cells.some((cell, at) => (cell === '') !== (names[at] === '')) && next.cells.some(isAboveNumbers)
+}
 
-export function headerWarning({ rows, header }: Table): string | undefined {
+/** A reason to refuse a header that was only detected. */
+export interface Doubt {
+  readonly message: string
+  /** Whether a job removes the doubt by naming one of the header's columns. */
+  readonly isConfirmable: boolean
+}
+
+/** `line` is the line number of the header. */
+export function doubtAboutHeader(table: Table, line: number): Doubt | undefined {
+  const { rows, header } = table
   const row = rows[header]!
-  if (rows.slice(0, header).some((above) => filledCells(above) > 0 && !isComment(above)))
-    return 'this row is used as the header, and the rows above it are skipped: override with `headerLine`'
-  // Years and other integers are common column names, but rarely for the first column.
-  if (row.cells.some((cell, at) => isNumeric(cell) && (at === 0 || /[.,]/.test(cell)))) return noHeaderWarning
+  const confirm = `if it is the header, set \`headerLine: ${line}\``
+  const isTabular = (at: number): boolean => filledCells(rows[at]!) > 1 && !isComment(rows[at]!)
+  // A title has one cell, or stands alone between empty rows.
+  const above = rows.slice(0, header).filter((_, at) => isTabular(at) && (at + 1 === header || isTabular(at + 1)))
+  if (above.length > 0) {
+    const names = new Set(row.cells.map((cell) => cell.toLowerCase()))
+    return {
+      message: `this row looks like the header, but the rows above it may be data: ${confirm}; if files were concatenated, pass them separately`,
+      isConfirmable: !above.some(({ cells }) => cells.some((cell) => cell !== '' && names.has(cell.toLowerCase()))),
+    }
+  }
+  if (continuesHeader(row, rows.slice(header + 1).filter(filledCells)))
+    return {
+      message: `the next row looks like a part of this header: if it is, name the columns with \`columns\`, and set \`headerLine\` to its line; if it is data, set \`headerLine: ${line}\``,
+      isConfirmable: false,
+    }
+  const doubt = (message: string): Doubt => ({ message: `${message}; ${confirm}`, isConfirmable: true })
+  // Years and other integers are common column names, but fractions are not.
+  if (resemblesRows(table) || row.cells.some((cell) => isNumeric(cell) && /[.,]/.test(cell)))
+    return doubt('the first row of the table looks like data: if the file has no header, set `columns`')
   if (isComment(row) && !hasNumbers(rows[header + 1] ?? row))
-    return "this row is used as the header, but looks like a comment: if it is one, set `comment: '#'`"
+    return doubt("the first row of the table looks like a comment: if it is one, set `comment: '#'`")
   return undefined
 }

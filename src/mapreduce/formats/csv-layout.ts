@@ -1,35 +1,28 @@
 /**
- * Determines the layout of a CSV file: its separator, header, quoting and escapes, and whether its rows grow wider.
+ * Determines the layout of a CSV file: its separator, header, quoting and escapes.
  *
  * Invariants:
  * 1. The caller's options take precedence, followed by what the file declares about itself.
- * 2. Standard quoting is assumed unless a row in the sample contradicts it.
- * 3. The layout depends only on the first and last bytes of the file, so it is the same however the file is divided.
+ * 2. Standard quoting is assumed unless it fails on the sample, and another dialect gives only complete rows.
+ * 3. The layout depends only on the first bytes of the file, so it is the same however the file is divided.
  */
 import type { Buffer } from 'node:buffer'
 import type { CsvOptions } from '../api/input.js'
 import {
+  type Doubt,
+  doubtAboutHeader,
   endOfComments,
   filledCells,
   findTable,
-  headerWarning,
-  noHeaderWarning,
   noSeparator,
-  resemblesRows,
   rivalSeparator,
   sampleBytes,
-  sampleOf,
-  usedWidth,
   withNarrowHeader,
 } from './csv-header.js'
-import { RowParser } from './csv-parser.js'
-import { type CsvRules, type RowKind, RowReader } from './csv-rows.js'
+import { type CsvRules, RowReader } from './csv-rows.js'
 import { countLineEnds } from './record-position.js'
 
 export const headBytes = 2 * sampleBytes
-export const tailBytes = 64 * 1024
-/** A file whose last rows are all wider than its header has gained columns. Fewer wide rows may be mistakes. */
-const minWiderRows = 3
 
 export interface CsvLayout extends CsvRules {
   /** The cells of the header, or the caller's names for the columns. */
@@ -39,6 +32,11 @@ export interface CsvLayout extends CsvRules {
   /** Undefined if the file has no header, or if the line is not known. */
   readonly headerLine?: number | undefined
   readonly extraCells?: CsvOptions['extraCells']
+  readonly keepRows?: CsvOptions['keepRows']
+  /** Whether neither the caller nor the sample has shown that quotes enclose cells. */
+  readonly doubtsQuotes?: boolean
+  /** Whether the file may come from MySQL or PostgreSQL, and the caller has not said what its backslashes mean. */
+  readonly doubtsBackslashes?: boolean
 }
 
 export interface DetectedCsv {
@@ -46,17 +44,15 @@ export interface DetectedCsv {
   /** The byte offsets of the header's start and end. They are equal if the file has no header. */
   readonly headerStart: number
   readonly headerEnd: number
-  readonly warnings: readonly string[]
-  /** Warnings that apply unless the job confirms the header by naming one of its columns. */
-  readonly doubts?: readonly string[] | undefined
+  readonly doubt?: Doubt | undefined
 }
 
 /**
  * Finds the separator and the header. Returns undefined if the sample has only empty rows, or starts with a row that
  * cannot be parsed.
  */
-export function detectHeader(head: Buffer, options: CsvOptions): DetectedCsv | undefined {
-  const { headerLine, columns, comment, quote } = options
+function detectHeader(head: Buffer, options: CsvOptions): DetectedCsv | undefined {
+  const { headerLine, columns, comment, quote, extraCells, keepRows } = options
   // A first line of the form `sep=;` declares the separator to Excel.
   const declared = /^"?sep=(.)"?(?:\r\n|\r|\n)/i.exec(head.toString('latin1', 0, 16))
   let start = headerLine === undefined ? (declared?.[0].length ?? 0) : startOfLine(head, headerLine)
@@ -65,17 +61,23 @@ export function detectHeader(head: Buffer, options: CsvOptions): DetectedCsv | u
     quote: quote ?? '"',
     escape: options.escape ?? '"',
     comment,
-    guessesQuote: quote === undefined,
-    guessesEscape: options.escape === undefined,
+    extraCells,
+    keepRows,
   }
   const sample = (): Buffer => head.subarray(start, start + sampleBytes)
   // A header that the caller points to may look like a comment.
   let table = findTable(sample(), headerLine === undefined ? rules : { ...rules, comment: '' })
   const rival = options.separator !== undefined ? undefined : rivalSeparator(sample(), rules, table)
-  const doubts = rival ? [`the rows also fit the separator ${JSON.stringify(rival)}: set \`separator\``] : []
+  const separatorDoubt =
+    rival === undefined
+      ? undefined
+      : {
+          message: `the rows fit ${table.separator === noSeparator ? 'one column, but also the separator' : `both the separator ${JSON.stringify(table.separator)} and`} ${JSON.stringify(rival)}: set \`separator\``,
+          isConfirmable: columns === undefined,
+        }
   if (columns !== undefined && headerLine === undefined) {
     const layout = { ...rules, separator: table.separator, header: columns }
-    return { layout, headerStart: start, headerEnd: start, warnings: columns.length > 1 ? doubts : [] }
+    return { layout, headerStart: start, headerEnd: start, doubt: columns.length > 1 ? separatorDoubt : undefined }
   }
   if (headerLine !== undefined) table = { ...table, header: table.rows.findIndex((row) => filledCells(row) > 0) }
   else {
@@ -85,53 +87,41 @@ export function detectHeader(head: Buffer, options: CsvOptions): DetectedCsv | u
   }
   const row = table.rows[table.header]
   if (row === undefined) return undefined
-  const warning = headerLine === undefined ? headerWarning(table) : undefined
-  if (headerLine === undefined && warning === undefined && resemblesRows(table))
-    doubts.push(`${noHeaderWarning}; otherwise confirm with \`headerLine\``)
   const headerStart = start + row.start
+  const line = countLineEnds(head.subarray(0, headerStart)) + 1
   return {
     layout: {
       ...rules,
       separator: table.separator,
       header: columns ?? row.cells,
       replacedHeader: columns && row.cells,
-      headerLine: countLineEnds(head.subarray(0, headerStart)) + 1,
+      headerLine: line,
     },
     headerStart,
     headerEnd: start + row.end,
-    warnings: warning === undefined ? [] : [warning],
-    doubts,
+    doubt: (headerLine === undefined ? doubtAboutHeader(table, line) : undefined) ?? separatorDoubt,
   }
 }
 
-/** Detects the whole layout from the first `headBytes` and the last `tailBytes` of a file. */
-export function detectCsv(head: Buffer, tail: Buffer, options: CsvOptions): DetectedCsv | undefined {
+/** Detects the whole layout from the first `headBytes` of a file. */
+export function detectCsv(head: Buffer, options: CsvOptions): DetectedCsv | undefined {
   const found = detectHeader(head, options)
   if (found === undefined) return undefined
   const rest = head.subarray(found.headerEnd, found.headerEnd + sampleBytes)
   const sample = rest.length < sampleBytes ? rest : rest.subarray(0, rest.lastIndexOf(10) + 1)
-  const warnings = [...found.warnings]
-  const layout = withQuoting(sample, withEscapes(sample, found.layout, warnings))
-  const extraCells = options.extraCells ?? (growsWider(sample, tail, layout) ? 'keep' : 'fail')
-  if (extraCells === 'keep' && options.extraCells === undefined)
-    warnings.push(
-      `later rows have more cells than this header: they are read as column_${layout.header.length + 1} and so on; override with \`columns\` or \`extraCells\``,
-    )
-  if (extraCells !== 'fail' && options.columns === undefined && mayHaveRowNames(sample, layout))
-    warnings.push(`every row has one more cell than this header: ${rowNamesAdvice(layout)}`)
-  return { ...found, layout: { ...layout, extraCells }, warnings }
+  const doubtsBackslashes = options.escape === undefined && mayBeDump(sample, found.layout.separator)
+  return { ...found, layout: { ...withDialect(sample, found.layout, options), doubtsBackslashes } }
 }
 
-/** R writes a unique name before each row, and nothing for it in the header. */
-function mayHaveRowNames(sample: Buffer, layout: CsvLayout): boolean {
-  const rows = sampleOf(sample, layout).filter(filledCells)
-  const width = layout.header.length + 1
-  const names = new Set(rows.filter(({ cells }) => cells.length === width).map(({ cells }) => cells[0]))
-  return names.size === rows.length && rows.some((row) => usedWidth(row) === width)
+/**
+ * Returns the length of a file without what may follow its last row: blank lines, the end-of-file mark of DOS, and the
+ * zeros that pad a block.
+ */
+export function endOfRows(text: Buffer): number {
+  const end = text.findLastIndex((byte) => byte !== 10 && byte !== 13 && byte !== 0x1a && byte !== 0) + 1
+  // After a backslash, the line feed may belong to the last cell.
+  return end > 0 && text[end] === 10 ? end + 1 : end
 }
-
-export const rowNamesAdvice = ({ headerLine = 1 }: CsvLayout): string =>
-  `if the first column has no name, as in a table from R, name all columns with \`columns\` and set \`headerLine: ${headerLine}\``
 
 function startOfLine(text: Buffer, line: number): number {
   let start = 0
@@ -139,69 +129,42 @@ function startOfLine(text: Buffer, line: number): number {
   return start
 }
 
-/** Counts the rows of a sample by kind. `irregular` counts those that are malformed or lack the header's width. */
-function survey(sample: Buffer, layout: CsvLayout): Partial<Record<RowKind, number>> & { irregular: number } {
-  const counts: ReturnType<typeof survey> = { irregular: 0 }
-  const reader = new RowReader(sample, layout, layout.header.length)
-  for (let start = 0; start < sample.length; start = reader.end) {
-    const kind = reader.read(start)
-    counts[kind] = (counts[kind] ?? 0) + 1
-    const isMisfit = kind === 'data' && reader.row.count !== layout.header.length && reader.row.hasContent(0)
-    if (kind === 'malformed' || isMisfit) counts.irregular++
-  }
-  return counts
-}
-
-function withEscapes(sample: Buffer, layout: CsvLayout, warnings: string[]): CsvLayout {
-  if (!layout.guessesEscape || !sample.includes('\\')) return layout
-  const { separator } = layout
-  const text = sample.toString('latin1')
-  const escaped = new Set(Array.from(text.matchAll(/\\(.?)/gs), (match) => match[1]!))
-  const hasNulls = escaped.delete('N') && /(?:^|[^\w\\"])\\N(?:$|[^\w"])/.test(text)
-  const hasDoubledQuotes = /[^\\,;|\t\n]""/.test(text)
-  // Only the programs that separate by tabs write control characters as letters.
-  const known = `0\\"\n\r${separator === '\t' ? '\ttnr' : separator}`
-  const asGuessed = survey(sample, layout)
-  if (escaped.size > 0 && !hasDoubledQuotes && [...escaped].every((character) => known.includes(character))) {
-    const mysql = { ...layout, escape: 'mysql' } as const
-    const gain = asGuessed.irregular - survey(sample, mysql).irregular
-    if (gain > 0) return mysql
-    // Nothing distinguishes `C:\temp` from an escaped tab.
-    const isAmbiguous = gain === 0 && /\\[tnr0]/.test(text.replaceAll('\\\\', ''))
-    if (gain === 0 && hasNulls) {
-      if (isAmbiguous)
-        warnings.push("backslashes are read as escapes, because a cell is \\N: if they are text, set `escape: '\"'`")
-      return mysql
-    }
-    if (gain === 0 && separator === '\t' && !escaped.has('"'))
-      warnings.push("backslashes are read as text: if they are escapes, as MySQL writes them, set `escape: 'mysql'`")
-  }
-  return asGuessed.backslash === undefined ? layout : { ...layout, escape: '\\' }
-}
-
-function withQuoting(sample: Buffer, layout: CsvLayout): CsvLayout {
-  if (!layout.guessesQuote || ',;'.includes(layout.separator) || !sample.includes('"')) return layout
-  const unquoted = { ...layout, quote: '' }
-  const asGuessed = survey(sample, layout)
-  return asGuessed.unquoted !== undefined && survey(sample, unquoted).irregular <= asGuessed.irregular
-    ? unquoted
-    : layout
-}
-
-/** Rows that are too wide from the first one on are not accepted: their cause is often a separator inside a cell. */
-function growsWider(sample: Buffer, tail: Buffer, layout: CsvLayout): boolean {
+/** Reports whether all rows of a sample are complete in a dialect, and whether one of them is so only by its quotes. */
+function survey(sample: Buffer, layout: CsvLayout): { isComplete: boolean; needsQuotes: boolean } {
+  const found = { isComplete: true, needsQuotes: false }
   const width = layout.header.length
-  if (new RowParser(sample, layout).parse(0).hasContent(width)) return false
-  let end = tail.length
-  while (end > 0 && tail[end - 1]! <= 0x20) end--
-  for (let rows = 0; rows < minWiderRows; rows++) {
-    const lineEnd = end > 0 ? tail.lastIndexOf(10, end - 1) : -1
-    if (lineEnd < 0) return false
-    const row = new RowParser(tail.subarray(lineEnd + 1, end), layout).parse(0)
-    if (row.fault !== undefined || !row.hasContent(width)) return false
-    end = lineEnd
+  const reader = new RowReader(sample, layout)
+  const { row } = reader
+  for (let start = 0; start < sample.length; start = reader.end) {
+    if (reader.read(start) === 'comment') continue
+    if (row.fault !== undefined || (row.count !== width && row.hasContent(0))) found.isComplete = false
+    else if (row.hasQuotes && !found.needsQuotes)
+      found.needsQuotes = row.spansLines ? !reader.swallowsRows(start, width) : reader.lineAt(start).count !== width
   }
-  return true
+  return found
+}
+
+function withDialect(sample: Buffer, standard: CsvLayout, options: CsvOptions): CsvLayout {
+  const doubtsQuotes = options.quote === undefined
+  if (!sample.includes('"')) return { ...standard, doubtsQuotes }
+  const { isComplete, needsQuotes } = survey(sample, standard)
+  const others: CsvLayout[] = []
+  // MySQL writes a backslash before a quote too, but only it writes one before a line break.
+  if (options.escape === undefined && sample.includes('\\"') && !sample.includes('\\\n'))
+    others.push({ ...standard, escape: '\\' })
+  // Programs that write commas or semicolons quote their cells, because these characters are common in text.
+  if (doubtsQuotes && standard.header.length > 1 && !',;'.includes(standard.separator))
+    others.push({ ...standard, quote: '' })
+  const other = isComplete ? undefined : others.find((layout) => survey(sample, layout).isComplete)
+  return other ?? { ...standard, doubtsQuotes: doubtsQuotes && !needsQuotes }
+}
+
+/** Whether a sample has the tabs or the NULL of a database's text format, and no backslash that the format lacks. */
+function mayBeDump(sample: Buffer, separator: string): boolean {
+  const text = sample.toString('latin1')
+  const hasNulls = /(?:^|[^\w\\"])\\N(?:$|[^\w"])/.test(text)
+  const known = `\\tnr0\r\n${separator}${hasNulls ? 'N"' : ''}`
+  return (hasNulls || separator === '\t') && text.matchAll(/\\(.?)/gs).every((match) => known.includes(match[1]!))
 }
 
 /** Describes a layout by the options that would select it. */

@@ -3,24 +3,27 @@
  *
  * Invariants:
  * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string.
- * 2. A row is a record, a warning or an error, unless it is a declared comment, or empty and narrower than the header.
+ * 2. A row below the header is a record or an error, unless it is a declared comment, a copy of the header, or has no
+ *    content but dashes. A row that may not be data is an error, unless `keepRows` names its kind.
  */
 
 import { Buffer } from 'node:buffer'
-import { RefusedError } from '../../base/errors.js'
+import type { CsvOptions } from '../api/input.js'
 import type { MapCells } from '../api/task-mapper.js'
+import { findColumn, namesOf, spelledAs } from './column-names.js'
 import { CellMatcher } from './csv-cells.js'
-import { type CsvLayout, describeLayout, detectCsv, headBytes, rowNamesAdvice, tailBytes } from './csv-layout.js'
+import { asName, type Doubt } from './csv-header.js'
+import { type CsvLayout, describeLayout, detectCsv, endOfRows, headBytes } from './csv-layout.js'
 import { maxCells, type RowParser } from './csv-parser.js'
-import { type RowKind, RowReader } from './csv-rows.js'
+import { RowReader } from './csv-rows.js'
 import { type Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { heapExcess, safeBytes } from './record-size.js'
 import { CsvRecord, type MapRecord } from './records.js'
 
-/** A piece of protocol version 1 starts with this mark. 0.4.0 still sends those for a job that was planned with them. */
-const refusedMark = '\x1esep='
 /** An empty spreadsheet is saved as nothing but these characters. */
 const blanks = Buffer.from(' \t\r\n,;|')
+/** After a backslash, these characters read differently with the escapes of MySQL. */
+const escapedBytes = Buffer.from('\\tnr0\r\n\t,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
 const totals = /^(?:(?:grand |sub)?totals?|sum|summe|gesamt):?$/i
 
@@ -36,9 +39,8 @@ const measuredBytes = Math.min(safeBytes, maxCells - 1)
 export interface CsvPieceLayout extends CsvLayout {
   /** The offset of the first row in the piece. In a file's first piece, the header precedes it. */
   readonly rowsStart?: number
-  /** The warnings about the layout, and the offset of the header, at which they are reported. */
-  readonly warnings?: readonly string[]
-  readonly doubts?: readonly string[] | undefined
+  /** The doubt about the layout, and the offset of the header, at which it is reported. */
+  readonly doubt?: Doubt | undefined
   readonly headerStart?: number
 }
 
@@ -48,31 +50,14 @@ export type CsvReadOptions = ReadOptions & {
   readonly keyColumn?: string | undefined
 }
 
-const kindWarnings: Partial<Record<RowKind, string>> = {
-  backslash:
-    "a backslash escapes a quote in this row, unlike in earlier rows: if all rows are so, set `escape: '\\\\'`",
-  unquoted: "the quotes in this row are read as text, unlike in earlier rows: if no cell is quoted, set `quote: ''`",
-  swallowing: "a quoted cell spans lines that look like rows: if its quotes are text, set `quote: ''`",
-}
-
 export const faultMessages = {
   unclosed: "a quote is not closed: if quotes are text in this file, set `quote: ''`",
   stray: "a quote is not closed at the end of its cell: if quotes are text in this file, set `quote: ''`",
   escaped: "a quote has a backslash before it: if backslashes escape quotes in this file, set `escape: '\\\\'`",
 } as const
 
-/** Returns the column names of a header. An unnamed third column is `column_3`, and a second `price` is `price_2`. */
-function namesOf(cells: readonly string[]): string[] {
-  const names = new Set<string>()
-  for (const [index, cell] of cells.entries()) {
-    // `__proto__` cannot be assigned as a field of an object.
-    const plain = cell === '' || cell === '__proto__' ? `column_${index + 1}` : cell
-    let name = plain
-    for (let count = 2; names.has(name); count++) name = `${plain}_${count}`
-    names.add(name)
-  }
-  return [...names]
-}
+const commentMessage =
+  "the row looks like a comment: to skip such lines, set `comment: '#'`; if they are data, set `comment: ''`"
 
 /** Without a layout, the entry is a whole file. */
 export async function readCsv(
@@ -81,24 +66,36 @@ export async function readCsv(
   map: MapRecord,
   mapCells?: MapCells,
 ): Promise<void> {
-  if (known === undefined && entry.text.every((byte) => blanks.includes(byte))) return
+  if (known === undefined) {
+    entry.text = entry.text.subarray(0, endOfRows(entry.text))
+    if (entry.text.every((byte) => blanks.includes(byte))) return
+  }
   const layout = known ?? detectLayout(entry.text)
-  const problem = entry.findInvalidText()
-  if (problem !== undefined) throw invalidRecord(problem)
+  entry.requireUtf8()
   entry.guesses = describeLayout(layout)
-  entry.at = layout.headerStart ?? 0
-  for (const warning of layout.warnings ?? []) entry.warn(warning)
-  const { fields, keyColumn, keepsLineBreaks }: CsvReadOptions = entry.options
-  if (!layout.header.some((name) => name === keyColumn || fields?.includes(name)))
-    for (const doubt of layout.doubts ?? []) entry.warn(doubt)
-  const reader = new RowReader(
-    entry.text,
-    keepsLineBreaks ? { ...layout, keepsLineBreaks } : layout,
-    layout.header.length,
-  )
+  checkLayout(entry, layout)
+  const { keepsLineBreaks }: CsvReadOptions = entry.options
+  const reader = new RowReader(entry.text, keepsLineBreaks ? { ...layout, keepsLineBreaks } : layout)
   const rows = new RowValues(entry, layout, mapCells)
   for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length;)
     await mapRows(entry, layout, reader, rows, map)
+}
+
+/** Throws if the layout is only one of two readings. That concerns all rows, so there is no record to skip. */
+function checkLayout(entry: Entry, { doubt, doubtsBackslashes, header, headerStart, rowsStart }: CsvPieceLayout): void {
+  const { text } = entry
+  const { fields = [], keyColumn }: CsvReadOptions = entry.options
+  const isNamed = [...fields, keyColumn].some((name) => name !== undefined && findColumn(name, header) !== undefined)
+  entry.at = headerStart ?? 0
+  if (doubt !== undefined && !(doubt.isConfirmable && isNamed)) throw invalidRecord(doubt.message)
+  if (!doubtsBackslashes) return
+  for (let at = text.indexOf(0x5c, rowsStart); at >= 0; at = text.indexOf(0x5c, at + 1)) {
+    if (!escapedBytes.includes(text[at + 1] ?? 0)) continue
+    entry.at = text.lastIndexOf(10, at) + 1
+    throw invalidRecord(
+      "a backslash may be an escape of MySQL or PostgreSQL: if it is, set `escape: 'mysql'`; if it is text, set `escape: '\"'`",
+    )
+  }
 }
 
 /** Maps rows until `map` returns a promise, and returns that. V8 compiles this loop better than an asynchronous one. */
@@ -109,7 +106,15 @@ function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowVa
     if (start === bytes.length) break
     entry.at = start
     const kind = reader.read(start)
-    if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
+    if (kind === 'malformed') {
+      const isComment = bytes[start] === 0x23 && layout.comment === undefined
+      entry.reject(isComment ? commentMessage : faultMessages[reader.row.fault!])
+    }
+    if (kind !== 'data') continue
+    if (layout.doubtsQuotes && reader.swallowsRows(start, layout.header.length))
+      throw invalidRecord(
+        "a quoted cell spans lines that look like rows: if its quotes are text, set `quote: ''`; if it is one cell, set `quote: '\"'`",
+      )
     if (reader.end - start > measuredBytes && !rows.fits(reader.row, reader.end - start)) continue
     const value = rows.valueOf(reader.row)
     if (value === undefined) continue
@@ -122,28 +127,27 @@ function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowVa
   return undefined
 }
 
-/** Reports a row that is not plain data. Returns whether it is a record nevertheless. */
-function reportKind(entry: Entry, { comment }: CsvLayout, kind: RowKind, { fault }: RowParser): boolean {
-  if (kind === 'malformed') entry.reject(faultMessages[fault!])
-  else if (kind !== 'comment') entry.warn(kindWarnings[kind]!)
-  else if (comment === undefined)
-    entry.warn("lines like this one are skipped as comments: confirm with `comment: '#'`, or set `comment: ''`")
-  return kind !== 'malformed' && kind !== 'comment'
-}
-
 function detectLayout(text: Buffer): CsvPieceLayout {
-  if (text.toString('latin1', 0, refusedMark.length) === refusedMark)
-    throw new RefusedError('WRONG_PROTOCOL', 'The input was divided by the rules of 0.1.0: run the job again')
-  const found = detectCsv(text.subarray(0, headBytes), text.subarray(-tailBytes), {})
+  const found = detectCsv(text.subarray(0, headBytes), {})
   if (found === undefined) throw invalidRecord('no row looks like a header: set `headerLine`, `columns` or `quote`')
-  const { layout, headerStart, headerEnd, warnings, doubts } = found
-  return { ...layout, headerStart, rowsStart: headerEnd, warnings, doubts }
+  const { layout, headerStart, headerEnd, doubt } = found
+  return { ...layout, headerStart, rowsStart: headerEnd, doubt }
 }
 
-/** Undoes what can differ in a repeated header: a byte order mark hides quotes, and an import keeps line breaks. */
-const asName = (cell: string): string => cell.replace(/^"(.*)"$/s, '$1').replace(/\r\n?/g, '\n')
+type OddRow = NonNullable<CsvOptions['keepRows']>[number]
+
+/** Whether a row is a rule, such as the dashes below a header. */
+function isUnderline(row: RowParser): boolean {
+  if (!isDash(row.cell(0))) return false
+  const cells = row.cells()
+  return cells.every((cell) => /^[-=+ ]*$/.test(cell)) && cells.some((cell) => /--|==/.test(cell))
+}
+
+const isDash = (cell: string): boolean => cell.charCodeAt(0) === 0x2d || cell.charCodeAt(0) === 0x3d
+
+const initialOf = (cell: string): number => (cell.charCodeAt(0) < 0x80 ? cell.charCodeAt(0) & 0x5f : 0)
 /** A hash of 11 bits that ignores the case of letters. */
-const hashOf = (cell: string): number => (cell === '' ? 0 : ((cell.length & 15) << 7) | (cell.charCodeAt(0) & 0x5f))
+const hashOf = (cell: string): number => (cell === '' ? 0 : ((cell.length & 15) << 7) | initialOf(cell))
 
 /** Converts rows to objects, and reports the rows that do not fit the header. */
 class RowValues {
@@ -152,24 +156,26 @@ class RowValues {
   #names: readonly string[]
   /** The indexes of the columns that the job reads. */
   readonly #columns: readonly number[]
-  /** The header as the file has it, its names in lower case, and the hashes of the cells that may start a header. */
+  /** The names of the file's header in lower case, as a list and a set, and the hashes of the cells that may start a header. */
   readonly #header: readonly string[]
   readonly #headerNames: ReadonlySet<string>
   readonly #headerHashes = new Uint8Array(2 ** 11)
   readonly #mapCells: MapCells | undefined
   #matcher: CellMatcher | undefined
+  /** Whether an empty row has come since the last record. */
+  #isDetached = false
 
   constructor(entry: Entry, layout: CsvLayout, mapCells: MapCells | undefined) {
     this.#entry = entry
     this.#layout = layout
-    const names = namesOf(layout.header)
+    const names = spelledAs(entry.options.fields, namesOf(layout.header))
     const selected = entry.options.fields?.map((field) => names.indexOf(field))
     this.#names = names
     this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
     const hasCells = selected?.every((index) => layout.header[index]) && CellMatcher.supports(layout)
     this.#mapCells = hasCells ? mapCells : undefined
     this.#header = (layout.replacedHeader ?? layout.header).map(asName)
-    this.#headerNames = new Set(this.#header.map((name) => name.toLowerCase()))
+    this.#headerNames = new Set(this.#header)
     for (const name of this.#header)
       for (const cell of [name, `"${name}"`, name.replaceAll('\n', '\r\n')]) this.#headerHashes[hashOf(cell)] = 1
   }
@@ -196,7 +202,7 @@ class RowValues {
   /** Passes rows on without creating records, while `valueOf` would have nothing to report. Returns where it stopped. */
   passAsCells(from: number): number {
     const { text, records } = this.#entry
-    if (this.#mapCells === undefined || records === 0) return from
+    if (this.#mapCells === undefined || records === 0 || this.#isDetached) return from
     this.#matcher ??= new CellMatcher(text, this.#layout, this.#layout.header.length)
     let start = from
     while (start < text.length && this.#passRow(this.#matcher, start)) start = this.#matcher.end
@@ -216,29 +222,20 @@ class RowValues {
     return true
   }
 
-  /** Whether the first cell shows that a row is not empty, a comment, a total or a header. */
+  /** Whether the first cell shows that a row is not empty, a comment, a rule, a total or a header. */
   #isOrdinary(first: string): boolean {
     if (first === '' || first.charCodeAt(0) === 0x23 || isTotal(first)) return false
-    return this.#headerHashes[hashOf(first)] === 0 || !this.#headerNames.has(asName(first).toLowerCase())
+    if (isDash(first) && !/\d/.test(first)) return false
+    return this.#headerHashes[hashOf(first)] === 0 || !this.#headerNames.has(asName(first))
   }
 
   /** Returns undefined for a row that is not a record. */
   valueOf(row: RowParser): Record<string, string> | undefined {
-    const entry = this.#entry
-    const { header, extraCells, comment } = this.#layout
+    const { header, extraCells } = this.#layout
     const first = row.cell(0)
-    // Spreadsheets pad a table with empty rows, but only a program that means a row of nulls quotes its cells.
-    if (first === '' && !row.hasContent(1)) {
-      if (row.count < header.length) return undefined
-      if ((entry.options as CsvReadOptions).keyColumn !== undefined) {
-        entry.warn('rows whose cells are all empty have no key, and are skipped')
-        return undefined
-      }
-      if (!row.hasQuotes) {
-        entry.warn('rows whose cells are all empty are skipped: to keep a row of nulls, write "" in one of its cells')
-        return undefined
-      }
-    } else if (this.#headerHashes[hashOf(first)] === 1 && this.#isRepeatedHeader(row)) return undefined
+    const isRegular = row.count === header.length && !this.#isDetached && this.#isOrdinary(first)
+    if (!isRegular && !this.#admits(row)) return undefined
+    this.#isDetached = false
     const value: Record<string, string> = {}
     const names = this.#names
     for (const index of this.#columns) {
@@ -246,43 +243,84 @@ class RowValues {
       // A separator at the end of each row creates a column with no name and no content, which is omitted.
       if (cell !== '' || header[index] !== '') value[names[index]!] = cell
     }
-    if (row.count < header.length)
-      entry.warn('the row has fewer cells than the header: the missing cells are treated as empty')
-    else if (row.count > header.length && extraCells !== 'ignore' && row.hasContent(header.length)) {
-      if (extraCells === 'keep') this.#addExtraCells(row, value)
-      else {
-        const isShifted =
-          row.count === header.length + 1 && entry.records === 0 && this.#layout.headerLine !== undefined
-        entry.reject(
-          `the row has ${row.count} cells, but the header has ${header.length}: ${isShifted ? `${rowNamesAdvice(this.#layout)}; if the extra cell is the last one` : 'to read such rows'}, set \`extraCells: 'keep'\``,
-        )
-        return undefined
-      }
-    }
-    if (isTotal(first)) entry.warn('the row looks like a total of other rows: it is read like any other row')
-    else if (first.startsWith('# ') && comment === undefined && header.length > 1)
-      entry.warn("the row looks like a comment, but has the header's width: to skip it, set `comment: '#'`")
+    if (row.count > header.length && extraCells === 'keep' && row.hasContent(header.length))
+      this.#addExtraCells(row, value)
     return value
   }
 
-  /** Warns about a row that consists mostly of the header's names. Only an exact copy of several names is not data. */
-  #isRepeatedHeader(row: RowParser): boolean {
-    if (!this.#headerNames.has(asName(row.cell(0)).toLowerCase())) return false
-    const cells = this.#header.map((_, index) => asName(row.cell(index)))
-    const isCopy = cells.length > 1 && cells.every((cell, index) => cell === this.#header[index])
-    const names = new Set(cells.filter((cell) => cell !== '' && this.#headerNames.has(cell.toLowerCase())))
-    if (isCopy) this.#entry.warn('the header is repeated, as in concatenated files: this row is skipped')
-    else if (2 * names.size > cells.length)
-      this.#entry.warn(
-        'the row looks like another header, but is read as data, and later rows keep the first column names: if files were concatenated, pass them separately',
+  /** Whether an unusual row is a record. If not, it has been rejected, or certainly has no data. */
+  #admits(row: RowParser): boolean {
+    const { header, extraCells = 'fail', comment } = this.#layout
+    const first = row.cell(0)
+    if (!row.hasContent(0) || isUnderline(row)) return this.#admitsEmpty(row)
+    if (!this.#keeps('headers') && this.#isHeader(row)) return false
+    const isWide = extraCells === 'fail' && row.hasContent(header.length)
+    const isShort = row.count < header.length
+    // A row of data may start with `#` too, as in `#1,Ann` or `#fff,white`.
+    if (comment === undefined && header.length > 1 && (/^#[ #]/.test(first) || (first[0] === '#' && isShort)))
+      return this.#reject(commentMessage)
+    if (isWide)
+      return this.#reject(
+        `the row has ${row.count} cells, but the header has ${header.length}: quote each cell that contains the separator; if the header is wrong or lacks a name, set \`headerLine\` or \`columns\`; to read further cells at the end of a row, set \`extraCells: 'keep'\``,
       )
-    return isCopy
+    let label = first
+    for (let index = 1; label === ''; index++) label = row.cell(index)
+    if (isTotal(label) && !this.#admitsAs('totals', 'the row looks like a total of other rows')) return false
+    if (isShort) return this.#admitsAs('short', `the row has only ${row.count} of the header's ${header.length} cells`)
+    // A spreadsheet pads a note below the table with empty cells.
+    if (this.#isDetached && header.length > 1 && !row.hasContent(1))
+      return this.#admitsAs('short', 'the row looks like a note, because it has one cell and follows an empty row')
+    return true
+  }
+
+  #admitsEmpty(row: RowParser): boolean {
+    const { header } = this.#layout
+    const isBlank = !row.hasContent(0)
+    if (isBlank && (this.#entry.options as CsvReadOptions).keyColumn !== undefined) return false
+    // Spreadsheets pad a table with empty rows, but only a program that means a row of nulls quotes its cells.
+    if (row.count >= header.length && ((isBlank && row.hasQuotes) || this.#keeps('empty'))) return true
+    if (header.length === 1)
+      return this.#admitsAs('empty', 'in a table of one column, this line may be a missing value')
+    this.#isDetached ||= isBlank && !row.hasQuotes
+    return false
+  }
+
+  /** Whether a row is a copy of the header, or has been rejected as one. Throws if it is a different header. */
+  #isHeader(row: RowParser): boolean {
+    if (!this.#headerNames.has(asName(row.cell(0)))) return false
+    const cells = this.#header.map((_, index) => asName(row.cell(index)))
+    if (cells.length === 1) return !this.#admitsAs('headers', 'the row looks like another header')
+    if (cells.every((cell, index) => cell === this.#header[index]) && !row.hasContent(cells.length)) return true
+    if (2 * new Set(cells.filter((cell) => cell !== '' && this.#headerNames.has(cell))).size <= cells.length)
+      return false
+    // Skipping this row would leave the rows below it in the wrong columns.
+    throw invalidRecord(
+      "the row looks like a header with other columns: if files were concatenated, pass them separately; if it is data, set `keepRows: ['headers']`",
+    )
+  }
+
+  #keeps(kind: OddRow): boolean {
+    return this.#layout.keepRows?.includes(kind) === true
+  }
+
+  #admitsAs(kind: OddRow, problem: string): boolean {
+    return (
+      this.#keeps(kind) ||
+      this.#reject(
+        `${problem}: remove it, or skip it with \`skipBadRecords\`; if it is data, set \`keepRows: ['${kind}']\``,
+      )
+    )
+  }
+
+  #reject(message: string): false {
+    this.#entry.reject(message)
+    return false
   }
 
   #addExtraCells(row: RowParser, value: Record<string, string>): void {
     const { header } = this.#layout
     if (this.#names.length < row.count)
-      this.#names = namesOf(Array.from({ length: row.count }, (_, at) => header[at] ?? ''))
+      this.#names = namesOf(Array.from({ length: row.count }, (_, at) => (header[at] && this.#names[at]) ?? ''))
     for (let index = header.length; index < row.count; index++) {
       const cell = row.cell(index)
       if (cell !== '') value[this.#names[index]!] = cell

@@ -37,22 +37,23 @@ export function detectFormat(head: Buffer, path: string): DataFormat {
 }
 
 /**
- * Detects the format of a stored value. Unlike a file, it is JSON unless it cannot be, and is a table by its key or by
- * its first lines. A damaged JSON value must stay a bad record, instead of becoming a header without rows.
+ * Detects the format of a stored value. Unlike a file, it is JSON unless its key says that it is a table. A damaged JSON
+ * value must stay a bad record, instead of becoming a header without rows. A value with two readings has a `doubt`.
  */
-export function detectValueFormat(value: Buffer, key: string, warn: (text: string) => void): DataFormat {
-  if (value[0] === 0x7b) return 'json'
+export function detectValueFormat(value: Buffer, key: string): { format?: DataFormat; doubt?: string } {
+  if (value[0] === 0x7b) return { format: 'json' }
   const sample = value.toString('utf8', 0, detectionBytes).trim()
   if (/^\[\s*\{/.test(sample))
-    warn(
-      "a stored array is one record: to read its items, store JSON Lines; to confirm, read a view or set `input: 'json'`",
-    )
+    return {
+      doubt:
+        "the value is an array of objects: if it is one record, read a view or set `input: 'json'`; if its items are the records, store them as JSON Lines",
+    }
   const [first = '', second] = sample.split('\n', 2)
-  if (mayStartJson.test(first) || detectFormat(value, key) === 'json') return 'json'
-  if (/\.[ct]sv(?:\.gz|\.zst)?$/i.test(key)) return 'csv'
-  if (![...',;\t|'].some((separator) => first.includes(separator) && second?.includes(separator))) return 'json'
-  warn("the value is not JSON, and is read as CSV: to confirm, end its key with .csv or set `input: 'csv'`")
-  return 'csv'
+  if (mayStartJson.test(first) || detectFormat(value, key) === 'json') return { format: 'json' }
+  if (/\.[ct]sv(?:\.gz|\.zst)?$/i.test(key)) return { format: 'csv' }
+  if (![...',;\t|'].some((separator) => first.includes(separator) && second?.includes(separator)))
+    return { format: 'json' }
+  return { doubt: "the value is not JSON: if it is CSV, end its key with .csv or set `input: 'csv'`" }
 }
 
 /** Chooses the format in which a file is divided: what the caller and the job have said, or else the detected one. */

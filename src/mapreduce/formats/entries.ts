@@ -52,8 +52,8 @@ function textOf(record: InputRecord): string {
   }
 }
 
-export function readOptionsOf({ input, exactNumbers, fields }: AnyJob, params: unknown): ReadOptions {
-  return { input, exactNumbers, fields: fields?.(params) }
+export function readOptionsOf({ input, fields }: AnyJob, params: unknown): ReadOptions {
+  return { input, fields: fields?.(params) }
 }
 
 /** The source of a map task's records. */
@@ -68,10 +68,7 @@ export class RecordReader {
   readonly #split: Buffer
   readonly #entries: Reader
   readonly #kind: RecordKind
-  readonly #warn: (text: string) => void
   readonly #options: ReadOptions
-  /** A split may hold thousands of similar values, so each warning about their format is given once. */
-  readonly #valueWarnings = new Set<string>()
   #entry: Entry | undefined
   /** The number of records in the entries that were read completely. */
   records = 0
@@ -80,12 +77,10 @@ export class RecordReader {
   /** If set, it gets most rows of CSV in place of `map`. */
   mapCells: MapCells | undefined
 
-  /** `warn` receives warnings about input that was read, but may not have been read as intended. */
-  constructor(split: Uint8Array, kind: RecordKind, warn: (text: string) => void = () => {}, options: ReadOptions = {}) {
+  constructor(split: Uint8Array, kind: RecordKind, options: ReadOptions = {}) {
     this.#split = Buffer.from(split.buffer, split.byteOffset, split.byteLength)
     this.#entries = new Reader(this.#split)
     this.#kind = kind
-    this.#warn = warn
     this.#options = options
   }
 
@@ -96,7 +91,7 @@ export class RecordReader {
 
   /** Calls `map` for each record in order. If `map` returns a promise, it is awaited before the next record. */
   async each(map: MapRecord): Promise<void> {
-    const listener = { warn: this.#warn, maySkip: (error: unknown) => this.maySkip(error) }
+    const maySkip = (error: unknown): boolean => this.maySkip(error)
     while (this.#entries.remaining > 0) {
       const keyBytes = this.#entries.bytes()
       const offset = this.#entries.varint()
@@ -110,7 +105,7 @@ export class RecordReader {
         if (pending !== undefined) await pending
         continue
       }
-      const entry = new Entry(keyBytes, offset, this.#options, listener)
+      const entry = new Entry(keyBytes, offset, this.#options, maySkip)
       this.#entry = entry
       await this.#read(entry, this.#split.subarray(start, end), map)
       this.records += entry.records
@@ -151,19 +146,20 @@ export class RecordReader {
     }
     if (kind === 'lines') return readLines(entry, map)
     const format = this.#formatOf(entry)
+    if (format === undefined) return
     if (entry.text.length > 0) this.#requireFormat(format)
     if (format === 'csv') return readCsv(entry, undefined, mapRow, this.mapCells)
     return readJson(entry, { shape: kind === 'json' || entry.offset > 0 ? 'values' : 'file' }, mapRow)
   }
 
-  #formatOf(entry: Entry): DataFormat {
+  /** Returns undefined for a stored value that has been skipped as a bad record. */
+  #formatOf(entry: Entry): DataFormat | undefined {
     if (this.#kind === 'csv') return entry.offset === 0 ? detectFormat(entry.text, entry.key) : 'csv'
     const isStoredValue = this.#kind === 'json' && this.#options.input === 'auto'
     if (!isStoredValue) return 'json'
-    return detectValueFormat(entry.text, entry.key, (text) => {
-      if (!this.#valueWarnings.has(text)) entry.warn(text)
-      this.#valueWarnings.add(text)
-    })
+    const { format, doubt } = detectValueFormat(entry.text, entry.key)
+    if (doubt !== undefined) entry.reject(doubt)
+    return format
   }
 
   #requireFormat(format: DataFormat): void {

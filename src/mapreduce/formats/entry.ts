@@ -1,6 +1,6 @@
 /**
  * Entry is a file, a piece of a file, a value or an item while a reader divides it into records. It holds the content,
- * and the reader's position for errors and warnings.
+ * and the reader's position for errors.
  *
  * Invariant: lines end with \n or \r\n. In a file that has no \n, each \r is converted to \n.
  */
@@ -9,7 +9,7 @@ import { Buffer, isUtf8 } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 import { countLineEnds, formatPosition } from './record-position.js'
-import { excerptOf } from './records.js'
+import { excerptOf, notUtf8 } from './records.js'
 import { rejectBinaryFormats } from './text-files.js'
 
 const lineEnd = 10
@@ -18,16 +18,10 @@ const carriageReturn = 13
 /** What a job, or the filter that runs it, says about how its records are read. */
 export interface ReadOptions {
   readonly input?: AnyJob['input'] | undefined
-  readonly exactNumbers?: boolean | undefined
   /** The top-level fields that the job reads. Undefined means all of them. */
   readonly fields?: readonly string[] | undefined
   /** Set if the input may be a part of a larger file: the byte offset of that part, which records add to theirs. */
   readonly partOffset?: number | undefined
-}
-
-export interface EntryListener {
-  warn(text: string): void
-  maySkip(error: unknown): boolean
 }
 
 export class Entry {
@@ -36,8 +30,7 @@ export class Entry {
   /** The offset of the piece in its file. */
   readonly offset: number
   readonly options: ReadOptions
-  readonly #listener: EntryListener
-  readonly #warned = new Set<string>()
+  readonly #maySkip: (error: unknown) => boolean
   /** The content, without the preamble of a piece. */
   text: Buffer = Buffer.alloc(0)
   /** Adding this to an offset in `text` gives the offset in the file. */
@@ -51,13 +44,13 @@ export class Entry {
   /** Set by a reader whose positions are not lines. */
   locate: ((record: InputRecord | undefined) => string) | undefined
 
-  constructor(keyBytes: Uint8Array, offset: number, options: ReadOptions, listener: EntryListener) {
+  constructor(keyBytes: Uint8Array, offset: number, options: ReadOptions, maySkip: (error: unknown) => boolean) {
     this.key = Buffer.from(keyBytes).toString('utf8')
     this.keyBytes = keyBytes
     this.offset = offset
     this.offsetDelta = offset + (options.partOffset ?? 0)
     this.options = options
-    this.#listener = listener
+    this.#maySkip = maySkip
   }
 
   /** Sets the content to the start of a file, as `toUtf8` returned it. */
@@ -67,28 +60,22 @@ export class Entry {
     this.offsetDelta += start
   }
 
-  /** Warns about the input at the reader's position, once for each text. */
-  warn(text: string): void {
-    if (!this.#warned.has(text)) this.#listener.warn(text)
-    this.#warned.add(text)
-  }
-
   /** Skips the input at the reader's position if the job allows that, and throws otherwise. */
   reject(message: string, cause?: unknown): void {
     const error = invalidRecord(message, cause)
-    if (!this.#listener.maySkip(error)) throw error
+    if (!this.#maySkip(error)) throw error
   }
 
-  /** If a line is not UTF-8, moves the position to the first such line and returns the message about it. */
-  findInvalidText(): string | undefined {
+  /** Throws `INVALID_RECORD` at the first line that is not UTF-8. */
+  requireUtf8(): void {
     const { text } = this
-    if (isUtf8(text)) return undefined
+    if (isUtf8(text)) return
     this.at = 0
     for (let end = 0; end >= 0; this.at = end + 1) {
       end = text.indexOf(lineEnd, this.at)
       if (!isUtf8(text.subarray(this.at, end < 0 ? text.length : end))) break
     }
-    return "the text is not UTF-8: specify its encoding, as in `encoding: 'windows-1252'`"
+    throw invalidRecord(notUtf8)
   }
 
   /** Formats the position of a record or, without one, of the input that the reader is trying to parse. */

@@ -4,14 +4,14 @@
  * Invariants:
  * 1. A bad record is one line or, if it is indented over several lines, one value. It never takes a valid record with
  *    it, and no part of it becomes a record.
- * 2. An integer never loses digits without a warning.
+ * 2. An integer never loses digits: beyond 2^53, it is a bigint.
  * 3. No text is decoded or parsed unless it fits the heap (record-size.ts).
  */
 
 import type { Buffer } from 'node:buffer'
 import { messageOf } from '../../base/errors.js'
 import { type Entry, invalidRecord } from './entry.js'
-import { compact, findLongIntegers, losesDigits, parseExactly } from './json-numbers.js'
+import { compact, findLongIntegers, parseExactly } from './json-numbers.js'
 import {
   arrayEnd,
   arrayStart,
@@ -28,10 +28,11 @@ import { type MapRecord, SplitRecord } from './records.js'
 
 export interface JsonLayout {
   /**
-   * `values`: each value is a record. `file`: the same, unless the text is one array, whose items are then the records.
+   * `values`: each value is a record. `sequence`: the same, but an array of objects is refused, because it may be a page
+   * of records. `file`: a sequence, unless the text is one array, whose items are then the records.
    * `items` and `last-items`: a piece from the middle or the end of an array, which starts after a `[` or a comma.
    */
-  readonly shape: 'values' | 'file' | 'items' | 'last-items'
+  readonly shape: 'values' | 'sequence' | 'file' | 'items' | 'last-items'
 }
 
 /** A value that is not a line of its own. Its `text` is the value as JSON on one line. */
@@ -57,14 +58,13 @@ interface FoundValue {
 }
 
 export async function readJson(entry: Entry, { shape }: JsonLayout, map: MapRecord): Promise<void> {
-  const problem = entry.findInvalidText()
-  if (problem !== undefined) throw invalidRecord(problem)
+  entry.requireUtf8()
   const { text } = entry
   const start = skipSpace(text, 0)
   const reader = new JsonReader(entry, map)
   if (shape === 'items' || shape === 'last-items') return reader.readItems(0, shape === 'last-items')
   if (shape === 'file' && isOneArray(text, start)) return reader.readItems(start + 1, true)
-  return reader.readValues()
+  return reader.readValues(shape !== 'values')
 }
 
 /** An array that is never closed counts too, so that a truncated file is reported as such. */
@@ -72,6 +72,14 @@ function isOneArray(text: Buffer, start: number): boolean {
   if (text[start] !== arrayStart) return false
   const end = endOfValue(text, start)
   return end < 0 ? nextBoundary(text, start) === text.length : skipSpace(text, end) === text.length
+}
+
+function isPage(value: unknown): boolean {
+  return (
+    Array.isArray(value) &&
+    value.length > 0 &&
+    value.every((item) => typeof item === 'object' && item !== null && !Array.isArray(item))
+  )
 }
 
 function* valuesIn(bytes: Buffer, from: number): Generator<FoundValue> {
@@ -85,6 +93,7 @@ class JsonReader {
   readonly #entry: Entry
   readonly #bytes: Buffer
   readonly #map: MapRecord
+  #refusesPages = false
   /** The result of the last call of `#parse`. */
   #text = ''
   #value: unknown
@@ -123,7 +132,8 @@ class JsonReader {
       throw invalidRecord('the JSON array is not closed: the file is truncated, or a quote or bracket is missing')
   }
 
-  async readValues(): Promise<void> {
+  async readValues(refusesPages: boolean): Promise<void> {
+    this.#refusesPages = refusesPages
     const entry = this.#entry
     const bytes = this.#bytes
     entry.guesses = 'read as a sequence of JSON values'
@@ -207,7 +217,7 @@ class JsonReader {
       // The previous record may be large too, so it is released first.
       this.#text = ''
       this.#value = this.#error = undefined
-      this.#excess = jsonExcess(this.#bytes.subarray(start, end), this.#entry.options.exactNumbers)
+      this.#excess = jsonExcess(this.#bytes.subarray(start, end))
       if (this.#excess !== undefined) return false
     }
     this.#text = this.#bytes.toString('utf8', start, end).trim()
@@ -227,15 +237,11 @@ class JsonReader {
   #emit(start: number, end: number, Record: typeof SplitRecord): unknown {
     const entry = this.#entry
     const text = this.#text
-    let value = this.#value
-    const integers = findLongIntegers(text)
-    if (integers !== undefined) {
-      if (entry.options.exactNumbers) value = parseExactly(text)
-      else if (integers.some(losesDigits))
-        entry.warn(
-          "an integer has more digits than a number holds, and is rounded: set exactNumbers in the job's definition to get a bigint",
-        )
-    }
+    const value = findLongIntegers(text) === undefined ? this.#value : parseExactly(text)
+    if (this.#refusesPages && isPage(value))
+      throw invalidRecord(
+        "the file has several values, and this one is an array of objects: if its items are the records, convert the file with `jq -c '.[]'`; if each array is one record, set `inputFormat: 'jsonl'`",
+      )
     entry.records++
     return this.#map(new Record(entry, start + entry.offsetDelta, this.#bytes, start, end, text, value))
   }

@@ -2,7 +2,7 @@
  * Reads each line of an entry as a record.
  *
  * Invariant: the line ending is not part of the record, and the last line may lack one. A final line ending does not
- * create an empty line.
+ * create an empty line. Invalid UTF-8 is an error only if the job reads `text`, because it may use just the bytes.
  */
 import { isAscii } from 'node:buffer'
 import type { Entry } from './entry.js'
@@ -14,15 +14,13 @@ const lineEnd = 10
 const carriageReturn = 13
 
 export async function readLines(entry: Entry, map: MapRecord): Promise<void> {
-  // This is only a warning, because a job may use just the bytes of its lines.
-  const problem = entry.findInvalidText()
-  if (problem !== undefined) entry.warn(problem)
   const { text: bytes, offsetDelta } = entry
   for (let start = 0; start < bytes.length;) {
     const chunk = new Chunk(bytes, start)
     while (start < chunk.end) {
       const stop = chunk.lineEndFrom(start)
       const end = stop > start && bytes[stop - 1] === carriageReturn ? stop - 1 : stop
+      entry.at = start
       entry.records++
       const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, end, chunk.textOf(start, end)))
       if (pending !== undefined) await pending

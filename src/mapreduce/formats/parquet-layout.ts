@@ -32,7 +32,6 @@ interface Layout {
   readonly groups: readonly GroupLayout[]
   /** The offset in the file of the first byte of data. */
   readonly start: number
-  readonly warning?: string | undefined
 }
 
 /** A file ends with its footer, the footer's length and "PAR1". */
@@ -103,7 +102,6 @@ export function layoutOf(content: Buffer, attachment: Buffer | undefined): Layou
 export async function piecesOf(
   file: { readonly size: number; read(start: number, length: number): Promise<Buffer> },
   splitBytes: number,
-  warning?: string,
 ): Promise<FilePiece[]> {
   const { size } = file
   const tail = (length: number): Promise<Buffer> => file.read(Math.max(size - length, 0), length)
@@ -121,10 +119,8 @@ export async function piecesOf(
       last.end = end
     } else pieces.push({ start, end, groups: [group] })
   }
-  // A small file that is opened only for its warning stays whole, so that the warning does not change the splits.
-  if (warning !== undefined && size <= splitBytes) pieces.splice(0, size, { start: 0, end: size, groups: [...groups] })
   return pieces.map(({ start, end, groups }) => {
-    const layout = deflateRawSync(JSON.stringify({ schema, groups, start, warning } satisfies Layout))
+    const layout = deflateRawSync(JSON.stringify({ schema, groups, start } satisfies Layout))
     const header = encodePreamble({ format: 'parquet' }, layout)
     if (header.length > limits.maxPieceBytes) invalid(`too wide: its schema has ${schema.length} fields`)
     if (header.length + end - start > limits.maxSplitBytes - limits.maxPieceBytes)

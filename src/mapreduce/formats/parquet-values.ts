@@ -1,30 +1,27 @@
 /**
  * Converts the stored values of Parquet columns to JavaScript values, and rows to JSON.
  *
- * Invariant: no value loses digits without a warning. Times are therefore ISO 8601 strings, because a Date has no
+ * Invariant: no value loses digits. Times are therefore ISO 8601 strings, because a Date has no
  * microseconds and cannot be without a time zone.
  */
 import { Buffer, isUtf8 } from 'node:buffer'
 import type { SchemaElement } from 'hyparquet'
 import { parseFloat16 } from 'hyparquet/src/convert.js'
 import { asBuffer } from '../../base/bytes.js'
+import { quote } from '../../base/values/raw-text.js'
+import { invalidRecord } from './entry.js'
 
 /** Converts a stored value: a boolean, a number, a bigint or bytes, depending on the column's physical type. */
 // biome-ignore lint/suspicious/noExplicitAny: the schema, not the compiler, knows the type of the stored value.
 export type Convert = (stored: any) => unknown
-
-export interface ValueOptions {
-  readonly exactNumbers: boolean
-  /** Receives a problem with the value that is being converted, as the predicate of a sentence about its column. */
-  readonly warn: (problem: string) => void
-}
 
 const nanosPerDay = 86_400_000_000_000n
 const nanosPerUnit = { MILLIS: 1_000_000n, MICROS: 1000n, NANOS: 1n }
 /** The Julian day number of 1970-01-01. */
 const epochDay = 2_440_588n
 
-export function converterOf(element: SchemaElement, options: ValueOptions): Convert {
+/** `column` describes the column in an error. */
+export function converterOf(element: SchemaElement, column: string): Convert {
   const { type, logical_type: logical, converted_type: legacy } = element
   if (type === 'INT96')
     return (stored: bigint) => `${timestampOf(((stored >> 64n) - epochDay) * nanosPerDay + BigInt.asIntN(64, stored))}Z`
@@ -36,13 +33,17 @@ export function converterOf(element: SchemaElement, options: ValueOptions): Conv
     case 'UTF8':
     case 'ENUM':
     case 'JSON':
-      return (stored: Uint8Array) => textOf(asBuffer(stored), options)
+      return (stored: Uint8Array) => textOf(asBuffer(stored), column)
     case 'DECIMAL':
-      return decimalConverter((logical?.type === 'DECIMAL' ? logical.scale : element.scale) ?? 0, options)
+      return decimalConverter((logical?.type === 'DECIMAL' ? logical.scale : element.scale) ?? 0)
     case 'DATE':
       return (days: number) => infinityOf(days, 2 ** 31 - 1) ?? dateOf(days)
     case 'TIME':
-      return (stored: number | bigint) => timeOf(BigInt(stored) * unit)
+      return (stored: number | bigint) => {
+        // A writer that converts a time to UTC may leave it in the day before or after. 24:00 is a valid time.
+        const nanos = BigInt(stored) * unit
+        return timeOf(nanos === nanosPerDay ? nanos : withinDay(nanos))
+      }
     case 'TIMESTAMP': {
       const zone = clock?.isAdjustedToUTC === false ? '' : 'Z'
       return (stored: bigint) => infinityOf(stored, 2n ** 63n - 1n) ?? timestampOf(stored * unit) + zone
@@ -61,27 +62,28 @@ export function converterOf(element: SchemaElement, options: ValueOptions): Conv
       }
   }
   const isUnsigned = logical?.type === 'INTEGER' ? !logical.isSigned : legacy?.startsWith('UINT_') === true
-  if (type === 'INT64') return (stored: bigint) => integerOf(isUnsigned ? BigInt.asUintN(64, stored) : stored, options)
+  if (type === 'INT64') return (stored: bigint) => integerOf(isUnsigned ? BigInt.asUintN(64, stored) : stored)
   if (type === 'INT32' && isUnsigned) return (stored: number) => stored >>> 0
   // Bytes are copied, so that a value that `map` keeps does not keep its whole page in memory.
   return type?.endsWith('BYTE_ARRAY') ? (stored: Uint8Array) => new Uint8Array(stored) : (stored) => stored
 }
 
-function textOf(bytes: Buffer, { warn }: ValueOptions): string {
+function textOf(bytes: Buffer, column: string): string {
   const text = bytes.toString()
-  if (text.includes('\ufffd') && !isUtf8(bytes)) warn('has text that is not UTF-8, whose invalid bytes were replaced')
+  if (text.includes('\ufffd') && !isUtf8(bytes))
+    throw invalidRecord(
+      `${column} has the text ${quote(bytes)}, which is not UTF-8: write the column as UTF-8 or as binary`,
+    )
   return text
 }
 
-function integerOf(integer: bigint, { exactNumbers, warn }: ValueOptions): number | bigint {
+function integerOf(integer: bigint): number | bigint {
   const number = Number(integer)
-  if (Number.isSafeInteger(number)) return number
-  if (exactNumbers) return integer
-  warn('has integers beyond 2^53, which were rounded: set `exactNumbers: true` in the job to get them as bigint')
-  return number
+  return Number.isSafeInteger(number) ? number : integer
 }
 
-function decimalConverter(scale: number, { exactNumbers, warn }: ValueOptions): Convert {
+/** A decimal with more digits than a number holds becomes a string. */
+function decimalConverter(scale: number): Convert {
   const divisor = Number(`1e${scale}`)
   return (stored: number | bigint | Uint8Array) => {
     const unscaled = typeof stored === 'object' ? signedIntegerOf(stored) : stored
@@ -92,12 +94,7 @@ function decimalConverter(scale: number, { exactNumbers, warn }: ValueOptions): 
     const point = padded.length - scale
     const text = `${unscaled < 0 ? '-' : ''}${padded.slice(0, point)}${scale > 0 ? '.' : ''}${padded.slice(point)}`
     const number = Number(text)
-    if (number.toExponential().replace(/^-|\.|e.*/g, '') === (digits.replace(/0+$/, '') || '0')) return number
-    if (exactNumbers) return text
-    warn(
-      'has decimals with too many digits, which were rounded: set `exactNumbers: true` in the job to get them as strings',
-    )
-    return number
+    return number.toExponential().replace(/^-|\.|e.*/g, '') === (digits.replace(/0+$/, '') || '0') ? number : text
   }
 }
 
@@ -143,8 +140,10 @@ function timeOf(nanos: bigint): string {
   return `${twoDigits(seconds / 3600)}:${twoDigits((seconds / 60) % 60)}:${twoDigits(seconds % 60)}.${decimals}`
 }
 
+const withinDay = (nanos: bigint): bigint => ((nanos % nanosPerDay) + nanosPerDay) % nanosPerDay
+
 function timestampOf(nanos: bigint): string {
-  const time = ((nanos % nanosPerDay) + nanosPerDay) % nanosPerDay
+  const time = withinDay(nanos)
   return `${dateOf(Number((nanos - time) / nanosPerDay))}T${timeOf(time)}`
 }
 

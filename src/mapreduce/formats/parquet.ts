@@ -11,6 +11,7 @@ import { Buffer } from 'node:buffer'
 import { parquetSchema, type SchemaTree } from 'hyparquet'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
+import { findColumn, spelledAs } from './column-names.js'
 import { type Entry, invalidRecord } from './entry.js'
 import { ColumnCursor } from './parquet-column.js'
 import { type GroupLayout, layoutOf } from './parquet-layout.js'
@@ -42,8 +43,9 @@ export class RowRecord implements InputRecord {
 
   /** Whether a field, such as `price` or `sizes.0`, is stored as a 32-bit float. */
   isFloat32(field: string): boolean {
+    const path = `${findColumn(field, this.#schema.children.map(nameOf)) ?? field}.`
     const holder = (node: SchemaTree): SchemaTree =>
-      node.children.filter(({ path }) => `${field}.`.startsWith(`${path.join('.')}.`)).map(holder)[0] ?? node
+      node.children.filter((child) => path.startsWith(`${child.path.join('.')}.`)).map(holder)[0] ?? node
     return leavesOf(holder(this.#schema)).some(({ element }) => element.type === 'FLOAT')
   }
 
@@ -68,31 +70,23 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
     const key = before === undefined ? entry.key : `${entry.key} (row ${before + 1})`
     return formatPosition({ key, text: record?.text ?? '' })
   }
-  const { schema, groups, start, warning } = layoutOf(entry.text, attachment)
-  if (warning !== undefined) entry.warn(warning)
+  const { schema, groups, start } = layoutOf(entry.text, attachment)
   const root = parquetSchema({ schema })
   const { columns, constants } = selectFields(root, entry)
   const leaves = new Map(leavesOf(root).map((leaf, index) => [leaf, index]))
-  /** Warnings wait until their row is complete, so that they can quote it. */
-  const warnings: string[] = []
   const openColumn = ({ chunks }: GroupLayout, path: SchemaTree[]): ColumnCursor => {
     const leaf = path.at(-1) as SchemaTree
     const column = `the Parquet column ${JSON.stringify(leaf.path.join('.'))}`
     const chunk = chunks[leaves.get(leaf) as number]
     if (!chunk) throw invalidRecord(`${column} is encrypted: decrypt the file first`)
-    let hasWarned = false
-    const warn = (problem: string): void => {
-      if (!hasWarned) warnings.push(`${column} ${problem}`)
-      hasWarned = true
-    }
-    const convert = converterOf(leaf.element, { exactNumbers: entry.options.exactNumbers === true, warn })
+    const convert = converterOf(leaf.element, column)
     const bytes = entry.text.subarray(chunk.start - start, chunk.start - start + chunk.length)
     return new ColumnCursor(path, bytes, chunk.codec, convert)
   }
   for (const group of groups) {
     const assembler = new Assembler((path) => openColumn(group, path))
     const read = objectOf([
-      ...columns.map((column) => [nameOf(column), assembler.field([root, column])] as const),
+      ...columns.map(([name, column]) => [name, assembler.field([root, column])] as const),
       ...constants.map(([name, value]) => [name, () => value] as const),
     ])
     for (let index = 0; index < group.rows; index++) {
@@ -110,7 +104,6 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
         entry.reject(heapExcess('the row with its lists', assembler.listBytes)!)
         continue
       }
-      while (warnings.length > 0) entry.warn(warnings.shift() as string)
       entry.records++
       const pending = map(current)
       if (pending !== undefined) await pending
@@ -119,7 +112,7 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
   }
 }
 
-/** Returns the columns to decode, and the fields that the directories of the file add. */
+/** Returns the columns to decode under the job's names for them, and the fields that the directories of the file add. */
 function selectFields(root: SchemaTree, { key, options: { fields } }: Entry) {
   const names = new Set<string>()
   for (const name of root.children.map(nameOf)) {
@@ -127,10 +120,13 @@ function selectFields(root: SchemaTree, { key, options: { fields } }: Entry) {
     names.add(name)
   }
   const directories = partitionColumns(key)
-  const hasAll = fields?.every((field) => names.has(field) || directories.has(field))
+  const spelled = spelledAs(fields, [...names])
+  const hasAll = fields?.every((field) => spelled.includes(field) || directories.has(field))
   return {
-    columns: root.children.filter((column) => !hasAll || fields?.includes(nameOf(column))),
-    constants: [...directories].filter(([name]) => !names.has(name)),
+    columns: root.children
+      .map((column, index) => [spelled[index]!, column] as const)
+      .filter(([name]) => !hasAll || fields?.includes(name)),
+    constants: [...directories].filter(([name]) => !spelled.includes(name)),
   }
 }
 

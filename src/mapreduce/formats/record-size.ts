@@ -51,13 +51,13 @@ export function stringBytes(text: Uint8Array): number {
 }
 
 /** Returns the message that refuses a JSON text, or undefined if it can be parsed. */
-export function jsonExcess(json: Uint8Array, exactNumbers = false): string | undefined {
+export function jsonExcess(json: Uint8Array): string | undefined {
   if (json.length <= safeBytes) return undefined
   const { values, depth, longest, longIntegers, bytes } = measureJson(json)
   const subject = `the record (${json.length} bytes, ${values} values, nested ${depth} deep)`
   if (longest > maxArrayLength) return `${subject} has an array of more than ${maxArrayLength} items: divide it`
   // `parseExactly` copies the text, and parses it again.
-  return heapExcess(subject, exactNumbers && longIntegers > 0 ? 2 * bytes + 200 * longIntegers : bytes)
+  return heapExcess(subject, longIntegers > 0 ? 2 * bytes + 200 * longIntegers : bytes)
 }
 
 interface JsonSize {

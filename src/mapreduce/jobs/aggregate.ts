@@ -20,7 +20,6 @@ const reducerOf = perTask((context: TaskContext<AggregateParams>) => new Reducer
 export default defineJob<string, Summary, AggregateRow, AggregateParams>({
   name: 'aggregate',
   input: 'auto',
-  exactNumbers: true,
   fields: (params) => [...queryOf(params).inputs],
   unordered: true,
   map: (record, context) => mapperOf(context).map(record, context.emit),

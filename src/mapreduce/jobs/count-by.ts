@@ -32,7 +32,6 @@ export function countBy(name: string, input: 'auto' | 'json'): Job<string, numbe
   return defineJob<string, number, number, CountByParams>({
     name,
     input,
-    exactNumbers: true,
     fields: ({ column }) => [String(column)],
     map: (record, context) => context.emit(cellText(columnOf(context).read(record)), 1),
     ...withMapper(createCounter),

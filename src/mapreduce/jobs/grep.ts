@@ -29,7 +29,7 @@ export default defineJob<Text, Text, Text, { readonly pattern: string }>({
   // Each key has one value.
   unordered: true,
   map(record, { emit, params: { pattern } }) {
-    if (expressionOf(pattern).test(record.text)) emit(positionKey(record), exactTextOf(record))
+    if (expressionOf(pattern).test(record.lossyText ?? record.text)) emit(positionKey(record), exactTextOf(record))
   },
   streamValues: true,
   reduce(position, lines, { emit }) {

@@ -3,13 +3,14 @@
  *
  * Invariants:
  * 1. The layout is detected once, and each piece has a preamble with it.
- * 2. A piece ends at the first line ending that ends a row and makes the piece at least `splitBytes` long.
+ * 2. A piece ends at the first line ending that ends a row and makes the piece at least `splitBytes` long. It does not end
+ *    with a row of empty cells, which a task has to see together with the next row.
  */
 
 import { Buffer } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { CsvOptions } from '../api/input.js'
-import { type CsvLayout, detectCsv, headBytes, tailBytes } from '../formats/csv-layout.js'
+import { type CsvLayout, detectCsv, endOfRows, headBytes } from '../formats/csv-layout.js'
 import { RowReader } from '../formats/csv-rows.js'
 import { maxRecordBytes } from '../formats/long-line.js'
 import { encodePreamble, type FilePiece } from '../formats/preamble.js'
@@ -18,32 +19,45 @@ import type { PlanOptions } from './splits.js'
 
 /** V8 maps new pages for each string of twice this size. */
 const textBytes = 100_000
+const tailBytes = 4096
 
 export async function* divideCsv(
   file: OpenFile,
   { splitBytes }: PlanOptions,
   options: CsvOptions = {},
 ): AsyncGenerator<FilePiece> {
-  const { textStart, size } = file
-  const head = await file.read(textStart, headBytes)
-  const found = detectCsv(head, await file.read(Math.max(textStart, size - tailBytes), tailBytes), options)
+  const { textStart } = file
+  const size = await sizeOfRows(file)
+  const head = await file.read(textStart, Math.min(headBytes, size - textStart))
+  const found = detectCsv(head, options)
   if (found === undefined && options.headerLine !== undefined && head.length > 0)
     throw new InvalidArgumentError(
       `${file.path} has no header in line ${options.headerLine}: check \`headerLine\``,
       'INVALID_RECORD',
     )
-  if (found === undefined) return yield { start: 0, length: size }
-  const { layout, headerStart, headerEnd, warnings, doubts } = found
+  if (found === undefined) return yield { start: 0, length: file.size }
+  const { layout, headerStart, headerEnd, doubt } = found
   const later = encodePreamble({ format: 'csv', ...layout })
-  // The first piece includes the header, so that the task can check its encoding and report warnings at its position.
-  let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, warnings, doubts })
+  // The first piece includes the header, so that the task can check its encoding and report a doubt at its position.
+  let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, doubt })
   let start = textStart
   for await (const end of pieceEnds(file, textStart + headerEnd, splitBytes, layout)) {
+    if (end >= size) break
     yield { start, length: end - start, header }
     start = end
     header = later
   }
-  if (start < size) yield { start, length: size - start, header }
+  yield { start, length: size - start, header }
+}
+
+/** The streaming form of `endOfRows`. */
+async function sizeOfRows(file: OpenFile): Promise<number> {
+  for (let end = file.size; end > file.textStart; end -= tailBytes) {
+    const start = Math.max(file.textStart, end - tailBytes)
+    const length = endOfRows(await file.read(start, end - start + 1))
+    if (length > 0) return start + length
+  }
+  return file.textStart
 }
 
 async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layout: CsvLayout): AsyncGenerator<number> {
@@ -54,7 +68,7 @@ async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layo
     window = await file.read(offset, length, window)
     const isLast = offset + window.length === file.size
     const nextIrregular = irregularityFinder(window, layout)
-    const reader = new RowReader(window, layout, layout.header.length)
+    const reader = new RowReader(window, layout)
     let at = 0
     for (let irregular = -1; at < window.length;) {
       if (irregular < at) irregular = nextIrregular(at)
@@ -67,7 +81,7 @@ async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layo
         if (reader.examined === window.length && !isLast) break
         at = reader.end
       }
-      if (offset + at <= earliest || window[at - 1] !== 10) continue
+      if (offset + at <= earliest || window[at - 1] !== 10 || endsWithEmptyRow(window, at, layout)) continue
       yield offset + at
       earliest = offset + at + splitBytes - 1
     }
@@ -86,6 +100,13 @@ async function* pieceEnds(file: OpenFile, from: number, splitBytes: number, layo
       checkPieceSize(`${file.path} (after byte ${offset})`, length, "if a quote is not closed, set `quote: ''`")
     length = at === 0 ? 2 * length : headBytes
   }
+}
+
+function endsWithEmptyRow(window: Buffer, end: number, { separator }: CsvLayout): boolean {
+  const blanks = Buffer.from(`${separator} \t\r`)
+  let at = end - 2
+  while (at >= 0 && blanks.includes(window[at]!)) at--
+  return at < 0 || window[at] === 10
 }
 
 /**

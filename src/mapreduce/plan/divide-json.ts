@@ -19,7 +19,7 @@ export async function* divideJson(
 ): AsyncGenerator<FilePiece> {
   const items = isLines ? undefined : await divideArray(file, splitBytes)
   if (items !== undefined) return yield* items
-  const header = encodePreamble({ format: 'json', shape: 'values' })
+  const header = encodePreamble({ format: 'json', shape: isLines ? 'values' : 'sequence' })
   for (let start = file.textStart, end = 0; start < file.size; start = end) {
     end = await afterNextValue(file, start + splitBytes - 1)
     yield { start, length: end - start, header }

@@ -5,8 +5,8 @@ import type { FilePiece } from '../formats/preamble.js'
 import { unreadable } from './file-access.js'
 import type { OpenFile } from './open-file.js'
 
-export function divideParquet(file: OpenFile, splitBytes: number, warning?: string): Promise<FilePiece[]> {
-  return piecesOf(file, splitBytes, warning).catch((cause) => {
+export function divideParquet(file: OpenFile, splitBytes: number): Promise<FilePiece[]> {
+  return piecesOf(file, splitBytes).catch((cause) => {
     if (cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD') unreadable(file.path, cause)
     throw cause
   })

@@ -28,8 +28,6 @@ export interface FileState extends FileSource {
   readonly inode: number
   /** The version of an object on S3. */
   readonly etag?: string
-  /** A warning that the tasks report if they read the file as Parquet. */
-  readonly warning?: string | undefined
 }
 
 /** The number of directory entries that are read or sorted in one step. */

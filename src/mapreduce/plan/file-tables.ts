@@ -6,6 +6,7 @@ import { basename, dirname, extname, join, relative } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import type { RecordKind } from '../api/data-formats.js'
+import type { InputFormat } from '../api/input.js'
 import type { FileState } from './file-sources.js'
 import { type FileSystem, localFiles } from './file-system.js'
 import { currentDeltaFiles, isAppendOnlyIceberg, latestIcebergMetadata } from './table-metadata.js'
@@ -18,25 +19,33 @@ interface Table {
 const markers: Readonly<Record<string, string>> = { _delta_log: 'Delta Lake', '.hoodie': 'Hudi' }
 
 /**
- * Throws `INPUT_UNREADABLE` if a directory or pattern in `paths` has led to a file of a table, unless the metadata shows
- * that its rows are current. Files that `paths` name may be the current ones, or a shell's expansion of a pattern. The
- * first accepted file of each table gets a `warning`.
+ * Throws `INPUT_UNREADABLE` for a file of a table, unless the metadata shows that its rows are current, or the caller
+ * vouches for that with `inputFormat`. Naming the file is not enough, because a shell may have expanded a pattern. The
+ * option is not enough either, unless the file is named or its table has never lost a row.
  */
-export async function checkTables(files: FileState[], paths: readonly string[], records: RecordKind, fs = localFiles) {
+export async function checkTables(
+  files: readonly FileState[],
+  paths: readonly string[],
+  { records, inputFormat }: { readonly records: RecordKind; readonly inputFormat?: InputFormat | undefined },
+  fs = localFiles,
+): Promise<void> {
   if (records === 'lines' || records === 'whole') return
   const named = new Set(paths)
-  const warned = new Set<string>()
   const tables = new TableCache(fs)
-  for (const [index, file] of files.entries()) {
+  for (const { path, isReadOnce } of files) {
     // Trino writes data files without an extension.
-    if (file.isReadOnce || !['.parquet', ''].includes(extname(file.path))) continue
-    const table = await tables.around(dirname(file.path))
+    if (isReadOnce || !['.parquet', ''].includes(extname(path))) continue
+    const table = await tables.around(dirname(path))
     if (table === undefined) continue
-    const problem = `belongs to the ${table.format} table ${table.directory}, whose files may hold replaced and deleted rows: export the table to plain Parquet files, and read those`
-    if (!named.has(file.path) && !(await tables.isCurrent(table, file.path)))
-      throw new InvalidArgumentError(`The input ${file.path} ${problem}`, 'INPUT_UNREADABLE')
-    if (!warned.has(table.directory)) files[index] = { ...file, warning: `the file ${problem}` }
-    warned.add(table.directory)
+    const status = await tables.statusOf(table, path)
+    const mayVouch = named.has(path) || status === 'appended'
+    if (status === 'current' || (mayVouch && inputFormat === 'parquet')) continue
+    const risk = status === 'appended' ? 'the rows of a failed write' : 'replaced and deleted rows'
+    const override = mayVouch ? "; if you know that all of these files are current, set `inputFormat: 'parquet'`" : ''
+    throw new InvalidArgumentError(
+      `The input ${path} belongs to the ${table.format} table ${table.directory}, whose files may hold ${risk}: export the table to plain Parquet files, and read those${override}`,
+      'INPUT_UNREADABLE',
+    )
   }
 }
 
@@ -63,8 +72,7 @@ class TableCache {
     return table
   }
 
-  /** Whether the table's metadata shows that all rows of the file are current. */
-  async isCurrent(table: Table, path: string): Promise<boolean> {
+  async statusOf(table: Table, path: string): Promise<FileStatus> {
     const test = await getOrCreate(this.#tests, table.directory, () => currentFileTest(this.#fs, table))
     return test(relative(table.directory, await this.#resolveLinks(path)))
   }
@@ -74,17 +82,19 @@ class TableCache {
   }
 }
 
+/** What the metadata shows about the rows of a file. `appended`: they are current if their write has succeeded. */
+type FileStatus = 'current' | 'appended' | 'unknown'
 /** Takes the path of a file within its table. */
-type FileTest = (path: string) => boolean
+type FileTest = (path: string) => FileStatus
 
 /** Metadata that cannot be read shows nothing, so no file passes then. */
 async function currentFileTest(fs: FileSystem, { format, directory }: Table): Promise<FileTest> {
   if (format === 'Delta Lake') {
     const current = await currentDeltaFiles(fs, directory).catch(() => new Set())
-    return (path) => current.has(path)
+    return (path) => (current.has(path) ? 'current' : 'unknown')
   }
   const isAppendOnly = format === 'Iceberg' && (await isAppendOnlyIceberg(fs, directory).catch(() => false))
-  return () => isAppendOnly
+  return () => (isAppendOnly ? 'appended' : 'unknown')
 }
 
 /** Errors are ignored, because a job needs no permission for the directories around its input. */

@@ -64,7 +64,7 @@ function isWholeRecord({ number, head }: Line, piece: FilePiece, options: PlanOp
   if (layout?.format === 'json') {
     const opensValue = head[0] === openBrace || head[0] === openBracket
     // A value that ends within the head shares its line with other records.
-    return layout.shape === 'values' && opensValue && endOfValue(head, 0) < 0
+    return ['values', 'sequence'].includes(layout.shape) && opensValue && endOfValue(head, 0) < 0
   }
   if (layout?.format === 'csv') return number > (layout.headerLine ?? 0)
   return options.records === 'lines'

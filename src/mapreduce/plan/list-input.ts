@@ -12,6 +12,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { isUrl, originOf } from '../../base/urls.js'
 import type { RecordKind } from '../api/data-formats.js'
+import type { InputFormat } from '../api/input.js'
 import { isBelow } from '../objects/object-access.js'
 import { parseObjectName } from '../objects/output-names.js'
 import { parseSuccess, successName } from '../output/output-directory.js'
@@ -22,6 +23,7 @@ import { checkTables } from './file-tables.js'
 
 interface ListOptions {
   readonly records: RecordKind
+  readonly inputFormat?: InputFormat | undefined
   readonly signal: AbortSignal
   /** Opens the file system of a scheme and authority, such as `s3://bucket`. */
   readonly open: (origin: string) => FileSystem
@@ -42,14 +44,15 @@ export async function listInput(paths: readonly string[], options: ListOptions):
 }
 
 async function listLocal(paths: readonly string[], options: ListOptions): Promise<FileState[]> {
-  const { stream, output, signal, records, cwd } = options
+  const { stream, output, signal, cwd } = options
   const fileSystem = cwd === undefined ? undefined : localFilesFrom(cwd)
   const files = await listFiles(paths, stream, isUrl(output) ? undefined : output, signal, fileSystem)
-  await checkTables(files, paths, records, fileSystem)
+  await checkTables(files, paths, options, fileSystem)
   return cwd === undefined ? files : files.map((file) => ({ ...file, copy: resolve(cwd, file.path) }))
 }
 
-async function listUrl(url: string, { open, signal, records, output }: ListOptions): Promise<FileState[]> {
+async function listUrl(url: string, options: ListOptions): Promise<FileState[]> {
+  const { open, signal, output } = options
   const origin = originOf(url)!
   const fileSystem = open(origin)
   const named = url.slice(origin.length) || '/'
@@ -57,7 +60,7 @@ async function listUrl(url: string, { open, signal, records, output }: ListOptio
   const files: FileState[] = []
   try {
     const listed = await listFiles([named], undefined, undefined, signal, fileSystem)
-    await checkTables(listed, [named], records, fileSystem)
+    await checkTables(listed, [named], options, fileSystem)
     for (const file of listed) {
       const path = file.path.replaceAll(sep, '/')
       const { dir, base } = posix.parse(path)

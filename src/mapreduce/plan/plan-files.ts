@@ -61,10 +61,10 @@ export async function planFiles(
 ): Promise<InputPlan> {
   checkReadingOptions(options, fileOptions)
   for (const path of paths) checkScheme(path, 'input')
-  const { stream, cwd, jobStorage = forOwnJobs() } = fileOptions
+  const { stream, cwd, inputFormat, jobStorage = forOwnJobs() } = fileOptions
   const access = new ObjectAccess(jobStorage)
   const open = (origin: string) => new ObjectFiles(access, origin, options.signal)
-  const files = await listInput(paths, { ...options, open, stream, cwd, output: outputDirectory })
+  const files = await listInput(paths, { ...options, open, stream, cwd, inputFormat, output: outputDirectory })
   for (const { index, size, modifiedMs } of fileOptions.latest ?? []) {
     const file = files[index]
     // The digest later verifies that it is the same file.
@@ -147,7 +147,7 @@ export async function spooled(file: FileState, options: PlanOptions, fileOptions
     unreadable(path, cause),
   )
   const { size, mtimeMs, ino } = await stat(copy)
-  return { path, copy, size, modifiedMs: mtimeMs, inode: ino, warning: file.warning }
+  return { path, copy, size, modifiedMs: mtimeMs, inode: ino }
 }
 
 /** The caller's options reach a task only through a preamble, so even a small file then needs one. */
@@ -163,10 +163,10 @@ export async function* divideFile(
 ): AsyncGenerator<FilePiece> {
   const { splitBytes, records, signal } = options
   // A task detects the format of a small file itself, so the planner does not have to open it.
-  const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions) && state.warning === undefined
+  const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions)
   if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
   yield* OpenFile.use(state, signal, async function* (file) {
-    for await (const piece of divideRecords(file, options, fileOptions, state.warning)) {
+    for await (const piece of divideRecords(file, options, fileOptions)) {
       if (piece.length <= maxRecordBytes) yield piece
       else yield* await (await import('./large-piece.js')).withoutLongLine(file, piece, options)
     }
@@ -177,14 +177,12 @@ async function* divideRecords(
   file: OpenFile,
   options: PlanOptions,
   fileOptions: ReadingOptions,
-  warning: string | undefined,
 ): AsyncGenerator<FilePiece> {
   const { splitBytes, records } = options
   if (records === 'lines') return yield* divideLines(file, splitBytes)
   const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
   if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
-  if (format === 'parquet')
-    return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes, warning)
+  if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
   yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
 }
 

@@ -38,8 +38,9 @@ export async function needsSpool(
   // The text after a preamble must be plain UTF-8, even in a small file.
   if (records === 'whole' || (size <= splitBytes && !needsPreamble)) return false
   const head = await readHead(file)
+  if (!isPlain(head)) return true
   rejectUnknownFormat(head, records)
-  return !isPlain(head) || (!head.includes(10) && (await hasCarriageReturnsAlone(file)))
+  return !head.includes(10) && hasCarriageReturnsAlone(file)
 }
 
 /** Rejects a binary file before the planner looks for rows or values in it. A task that reads lines checks by itself. */

@@ -56,6 +56,7 @@ const csv = fields({
   escape: trailing(choice(...csvChoices.escape)),
   comment: trailing(text(1)),
   extraCells: trailing(choice(...csvChoices.extraCells)),
+  keepRows: trailing(list(choice(...csvChoices.keepRows), csvChoices.keepRows.length)),
 })
 
 const stage = { job: jobName, params: bytes(limits.maxParamsBytes), reducers: integer(1, limits.maxReducers) }

@@ -40,7 +40,7 @@ export async function runChainedTask(
   )
   const path = 'path' in reduced.output ? reduced.output.path : undefined
   try {
-    const split = (warn: (text: string) => void) => new PairRecords(path, options.job.input, warn)
+    const split = () => new PairRecords(path, options.job.input)
     const mapped = await attributeFailure(options.job, runMapTask({ ...options, split }))
     const sums = new Map(Object.entries(reduced.counters))
     for (const [name, sum] of Object.entries(mapped.counters)) sums.set(name, (sums.get(name) ?? 0) + sum)
@@ -94,17 +94,15 @@ function isOneLine(value: unknown): boolean {
 class PairRecords implements RecordSource {
   readonly #path: string | undefined
   readonly #input: AnyJob['input']
-  readonly #warn: (text: string) => void
   #reader: RecordReader | undefined
   /** These records are not counted, because they are not part of the chain's input. */
   readonly records = 0
   maySkip: RecordSource['maySkip'] = () => false
 
   /** `path` is undefined if there are no pairs. */
-  constructor(path: string | undefined, input: AnyJob['input'], warn: (text: string) => void) {
+  constructor(path: string | undefined, input: AnyJob['input']) {
     this.#path = path
     this.#input = input
-    this.#warn = warn
   }
 
   async each(map: MapRecord): Promise<void> {
@@ -121,7 +119,7 @@ class PairRecords implements RecordSource {
   }
 
   #mapRecordsIn({ keyBytes, bytes }: PairRecord, kind: 'lines' | 'csv', map: MapRecord): Promise<void> {
-    this.#reader = new RecordReader(Buffer.concat([entryHeader(keyBytes, 0, bytes.length), bytes]), kind, this.#warn)
+    this.#reader = new RecordReader(Buffer.concat([entryHeader(keyBytes, 0, bytes.length), bytes]), kind)
     this.#reader.maySkip = this.maySkip
     return this.#reader.each(map)
   }

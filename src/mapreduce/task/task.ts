@@ -53,7 +53,7 @@ interface TaskOptions {
 
 export interface MapTaskOptions extends TaskOptions {
   /** The encoded entries of the split, or a function that creates another source of records. */
-  readonly split: Uint8Array | ((warn: (text: string) => void) => RecordSource)
+  readonly split: Uint8Array | (() => RecordSource)
   readonly records: RecordKind
   /** Set if the entries are keys of the store. It is null for a plain prefix. */
   readonly source?: ViewReference | null | undefined
@@ -193,14 +193,13 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     ...makeContext(options, counters),
     emit: sample === undefined ? buffer.emit.bind(buffer) : emitSample,
   }
-  const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
   // A stored value is a record and not a file, so an array in it is not divided.
   const kind = source !== undefined && job.input === 'auto' ? 'json' : options.records
   const records: RecordSource = !isBytes(split)
-    ? split(warn)
+    ? split()
     : format
       ? new ViewRecords(split, format)
-      : new RecordReader(split, kind, warn, readOptionsOf(job, options.params))
+      : new RecordReader(split, kind, readOptionsOf(job, options.params))
   const loop = new RecordLoop({ ...options, context, warn: (text) => counters.warn(text) })
   const tracksOrigins = hasOrigins(job, options.byShards)
   const beforeMap = (record: { readonly keyBytes: Uint8Array; source?: string | undefined }): void => {

@@ -88,7 +88,7 @@ describe('text with invalid bytes', () => {
   const utf16 = (text: string) => Buffer.from(`\ufeff${text}`, 'utf16le')
 
   it('is rejected in UTF-16, with its line', async () => {
-    for (const file of [utf16('a\nb\nc\ud800d\ne\n'), utf16('a\nb\ncd').subarray(0, -1)])
+    for (const file of [utf16('a\nb\nc\ud800d\ne\n'), utf16('a\nb\ncd').subarray(0, -1), utf16('a\n\u0a0a\n\udc00')])
       for (const outcome of await outcomesOf(file)) expect(outcome).to.include('line 3 is not valid utf-16le')
     for (const outcome of await outcomesOf(utf16('a\ufffd😀'))) expect(outcome).to.equal('a\ufffd😀')
   })
@@ -100,28 +100,30 @@ describe('text with invalid bytes', () => {
 })
 
 describe('binary files', () => {
-  for (const [format, start] of [
-    ['LZ4', '04224d186440a7'],
-    ['Snappy', 'ff060000734e61507059'],
-    ['Hadoop', '00014a630000c078e39405'],
-    ['zlib', '789c94bdc995'],
-    ['ORC', '4f52431300000a07'],
-    ['Avro', '4f626a0104166176726f'],
-    ['Arrow', '4152524f57310000ffffffff'],
-    ['SQLite', '53514c69746520666f726d6174203300'],
-    ['UTF-32', 'fffe0000610000000a000000'],
-    ['UTF-32', '00000061000000620000000a'],
-  ] as const)
-    it(`are rejected as ${format} if they start with ${start}`, async () => {
-      const file = join(Buffer.from(start, 'hex'), '\nmore\nlines\n')
+  const text = 'name,city\nAnn,Rome\n'
+  for (const [format, file] of Object.entries({
+    'UTF-16 without a byte order mark': Buffer.from(text, 'utf16le'),
+    'UTF-32': Buffer.from('fffe0000610000000a000000', 'hex'),
+    tar: join('people.csv'.padEnd(512, '\0'), text),
+    SQLite: join('SQLite format 3\0', text),
+  }))
+    it(`are rejected: ${format}`, async () => {
       const errors = [
         ...(await errorsOf(file, 'lines')),
         ...(await errorsOf(file, 'csv')),
         ...(await errorsOf(gzipSync(file), 'csv')),
-        ...(await errorsOf(file, 'lines', { encoding: 'windows-1252' })),
       ]
-      for (const error of errors) expect(error).to.include(format)
+      for (const error of errors) expect(error).to.match(/the file is not text.*`encoding: 'utf-16le'`/)
     })
+
+  it('are rejected if their first zero follows a line feed, even by a job that reads only bytes', async () => {
+    const [whole] = await errorsOf(Buffer.from('425a0a9cff00e10a11', 'hex'), 'lines')
+    expect(whole).to.include('the file is not text')
+  })
+
+  it('are not confused with a log in which a crash has left zeros', async () => {
+    expect((await readFile('é\n\0\0b\n', 'lines')).texts).to.deep.equal(['é', '\0\0b'])
+  })
 
   it('are not confused with text that starts like them', async () => {
     for (const line of ['ORCID,name', 'ORC', 'PAR1,PAR2', 'PARENT', 'Object', 'ARROW1', 'SEQ'])

@@ -4,12 +4,12 @@ import { CellMatcher } from '../../../src/mapreduce/formats/csv-cells.js'
 import { type CsvRules, RowReader } from '../../../src/mapreduce/formats/csv-rows.js'
 import { fc } from '../../support/fast-check.js'
 
-const standard: CsvRules = { separator: ',', quote: '"', escape: '"', guessesQuote: true, guessesEscape: true }
+const standard: CsvRules = { separator: ',', quote: '"', escape: '"' }
 
 /** Compares every row that matches, and returns their number. */
 function compare(text: string, rules: CsvRules, width: number): number {
   const bytes = Buffer.from(text)
-  const [reader, matcher] = [new RowReader(bytes, rules, width), new CellMatcher(bytes, rules, width)]
+  const [reader, matcher] = [new RowReader(bytes, rules), new CellMatcher(bytes, rules, width)]
   let matches = 0
   for (let start = 0; start < bytes.length; start = reader.end) {
     const kind = reader.read(start)

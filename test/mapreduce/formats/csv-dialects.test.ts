@@ -1,6 +1,7 @@
 /** Tests that the CSV of other programs is read as it was meant, whole and in pieces, and that guesses can be overridden. */
 import { expect } from 'chai'
-import { fromFiles } from '../../../src/mapreduce/api/input.js'
+import { csvChoices, fromFiles } from '../../../src/mapreduce/api/input.js'
+import { failureOf } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
 import { errorsOf, type Reading, readBothWays, readFile } from '../support/read-file.js'
 
@@ -15,7 +16,7 @@ describe('CSV as other programs write it', () => {
     ['sell', '22', 'shop'],
     ['sell', '23', 'web'],
   ]
-  const cases: [string, string, string[][], (RegExp | undefined)?, Reading?][] = [
+  const cases: [string, string, string[][], Reading?][] = [
     [
       'TSV in which one cell begins with a quote and a later one ends with one',
       'kind\ttitle\tyear\nfilm\t"Untitled\t1999\nshort\t"Heroes"\t2001\nrecord\tRemix 12"\t1987\n',
@@ -35,6 +36,7 @@ describe('CSV as other programs write it', () => {
         ['y', 'two"'],
         ['z', 'three'],
       ],
+      { quote: '' },
     ],
     [
       'TSV with a quote that is never closed',
@@ -79,7 +81,7 @@ describe('CSV as other programs write it', () => {
         ['a', 'b', 'c'],
         ['1', 'x,2\n3,y', '4'],
       ],
-      /^file:2: .*spans lines that look like rows.*`quote: ''`/,
+      { quote: '"' },
     ],
     [
       'the same, with no quoting',
@@ -89,7 +91,6 @@ describe('CSV as other programs write it', () => {
         ['1', '"x', '2'],
         ['3', 'y"', '4'],
       ],
-      undefined,
       { quote: '' },
     ],
     [
@@ -99,7 +100,6 @@ describe('CSV as other programs write it', () => {
         ['a', 'b'],
         ['x', 'one\ny\ttwo'],
       ],
-      undefined,
       { quote: '"' },
     ],
     [
@@ -109,7 +109,6 @@ describe('CSV as other programs write it', () => {
         ['a', 'b'],
         ["x, 'y'", '2'],
       ],
-      undefined,
       { quote: "'" },
     ],
     [
@@ -141,8 +140,7 @@ describe('CSV as other programs write it', () => {
         ['1', 'a\tb', '\\N'],
         ['2', 'one\ntwo', 'C:\\x'],
       ],
-      undefined,
-      { columns: ['id', 'x', 'y'] },
+      { columns: ['id', 'x', 'y'], escape: 'mysql' },
     ],
     [
       'the same, with commas and quotes',
@@ -152,6 +150,7 @@ describe('CSV as other programs write it', () => {
         ['1', 'say "hi"\nnow'],
         ['2', '\\N'],
       ],
+      { escape: 'mysql' },
     ],
     [
       'the text format of PostgreSQL',
@@ -161,7 +160,7 @@ describe('CSV as other programs write it', () => {
         ['1', 'a\tb\nc'],
         ['2', '\\N'],
       ],
-      /^file:1: .*backslashes are read as escapes/,
+      { escape: 'mysql' },
     ],
     [
       'TSV whose backslashes may be text',
@@ -170,27 +169,7 @@ describe('CSV as other programs write it', () => {
         ['id', 'x'],
         ['1', 'C:\\temp'],
       ],
-      /^file:1: .*backslashes are read as text.*`escape: 'mysql'`/,
-    ],
-    [
-      'the same, with escapes',
-      'id\tx\n1\ta\\tb\n',
-      [
-        ['id', 'x'],
-        ['1', 'a\tb'],
-      ],
-      undefined,
-      { escape: 'mysql' },
-    ],
-    [
-      'comments between the rows',
-      'a,b\n1,2\n# restarted, "again, at 5\n#3,4\n#done\n',
-      [
-        ['a', 'b'],
-        ['1', '2'],
-        ['#3', '4'],
-      ],
-      /^file:3: .*skipped as comments/,
+      { escape: '"' },
     ],
     [
       'comments that the caller declares',
@@ -199,7 +178,6 @@ describe('CSV as other programs write it', () => {
         ['a', 'b'],
         ['1', '2'],
       ],
-      undefined,
       { comment: '%' },
     ],
     [
@@ -209,8 +187,7 @@ describe('CSV as other programs write it', () => {
         ['a', 'b'],
         ['#x', ''],
       ],
-      /fewer cells/,
-      { comment: '' },
+      { comment: '', keepRows: ['short'] },
     ],
     [
       'a comment as wide as a row',
@@ -220,7 +197,7 @@ describe('CSV as other programs write it', () => {
         ['1', '2'],
         ['# x', 'y'],
       ],
-      /^file:3: .*looks like a comment/,
+      { comment: '' },
     ],
     [
       'a comment above the header that is as wide',
@@ -255,30 +232,61 @@ describe('CSV as other programs write it', () => {
         ['1', 'Cy'],
       ],
     ],
+    [
+      'a last cell that ends with an escaped line break',
+      'a\tb\nx\ty\\\n\n',
+      [
+        ['a', 'b'],
+        ['x', 'y\n'],
+      ],
+      { escape: 'mysql' },
+    ],
+    [
+      'TSV with a backslash that no database writes',
+      'a\tb\nC:\\temp\tC:\\Users\n',
+      [
+        ['a', 'b'],
+        ['C:\\temp', 'C:\\Users'],
+      ],
+    ],
+    [
+      'a dump whose only backslashes are nulls',
+      'a\tb\nx\t\\N\n',
+      [
+        ['a', 'b'],
+        ['x', '\\N'],
+      ],
+    ],
+    [
+      'a quoted cell whose lines look like rows, if another cell needs its quotes',
+      'a,b\n1,"x\n2,y"\n3,"z, w"\n',
+      [
+        ['a', 'b'],
+        ['1', 'x\n2,y'],
+        ['3', 'z, w'],
+      ],
+    ],
+    [
+      'rows that start with # or a minus sign',
+      'a,b\n#3,4\n-,-\n-5,--\n',
+      [
+        ['a', 'b'],
+        ['#3', '4'],
+        ['-', '-'],
+        ['-5', '--'],
+      ],
+    ],
     ['one column of hashtags', 'tag\n#a\n# b\n', [['tag'], ['#a'], ['# b']]],
     [
       'rows that grow wider',
       `side,price\nbuy,10\n${wide}`,
       [['side', 'price', 'column_3'], ['buy', '10'], ...wideRows],
-      /^file:1: .*later rows have more cells.*column_3/,
-    ],
-    [
-      'rows of text that grow wider',
-      'who,did\nann,login\nbob,logout,web\ncy,login,web\ndi,login,app\n',
-      [
-        ['who', 'did', 'column_3'],
-        ['ann', 'login'],
-        ['bob', 'logout', 'web'],
-        ['cy', 'login', 'web'],
-        ['di', 'login', 'app'],
-      ],
-      /later rows have more cells/,
+      { extraCells: 'keep' },
     ],
     [
       'wider rows that the caller keeps',
       `side,price\n${wide}`,
       [['side', 'price', 'column_3'], ...wideRows],
-      undefined,
       { extraCells: 'keep' },
     ],
     [
@@ -289,7 +297,6 @@ describe('CSV as other programs write it', () => {
         ['1', '2'],
         ['4', '5'],
       ],
-      undefined,
       { extraCells: 'ignore' },
     ],
     [
@@ -300,16 +307,12 @@ describe('CSV as other programs write it', () => {
         ['FR', '1', '2'],
         ['DE', '1', '2'],
       ],
-      /^file:2: .*the rows above it are skipped/,
+      { headerLine: 2 },
     ],
   ]
-  for (const [name, text, table, warning, reading] of cases) {
+  for (const [name, text, table, reading] of cases) {
     it(`reads ${name}`, async () => {
-      for (const { values, warnings } of await readBothWays(text, 'csv', reading)) {
-        expect(values).to.deep.equal(objectsOf(table))
-        if (warning === undefined) expect(warnings).to.deep.equal([])
-        else expect(warnings[0]).to.match(warning)
-      }
+      for (const { values } of await readBothWays(text, 'csv', reading)) expect(values).to.deep.equal(objectsOf(table))
     })
   }
 
@@ -319,7 +322,14 @@ describe('CSV as other programs write it', () => {
       `side,price\n${wide}`,
       /^file:2: .*3 cells, but the header has 2.*`extraCells: 'keep'`/,
     ],
-    ['wider rows that the caller refuses', `side,price\nbuy,10\n${wide}`, /^file:3: .*3 cells/, { extraCells: 'fail' }],
+    ['rows that grow wider', `side,price\nbuy,10\n${wide}`, /^file:3: .*3 cells.*`extraCells: 'keep'`/],
+    ['the row names of R', '"group"\t"price"\n"1"\t"a"\t10\n"2"\t"b"\t20\n', /^file:2: .*lacks a name.*`columns`/],
+    ['quotes that may swallow a row', 'a\tb\nx\t"one\ny\ttwo"\n', /^file:2: .*lines that look like rows.*`quote: ''`/],
+    ['the escapes of PostgreSQL', 'id\tx\n1\t\\N\n2\ta\\tb\n', /^file:3: .*`escape: 'mysql'`/],
+    ['the escapes of MySQL among commas', 'id,x\n1,\\N\n2,C:\\\\x\n', /^file:3: .*`escape: 'mysql'`/],
+    ['a comment between the rows', 'a,b\n1,2\n#done\n', /^file:3: .*`comment: '#'`/],
+    ['a comment as wide as a row', 'a,b\n1,2\n# x, y\n', /^file:3: .*`comment: '#'`/],
+    ['a comment with a quote', 'a,b\n1,2\n# x, "y\n', /^file:3: .*`comment: '#'`/],
     ['a stray quote among commas', 'a,b\n1,"x\n2,y\n3,"z"\n', /^file:2: .*not closed.*`quote: ''`/],
     [
       'a backslash that the caller has ruled out',
@@ -348,43 +358,24 @@ describe('CSV as other programs write it', () => {
   })
 
   const filler = (separator: string) => `${'x'.repeat(500)}${separator}y\n`.repeat(1200)
-  for (const [name, separator, irregular, expected, warning] of [
-    [
-      'a stray quote',
-      '\t',
-      `1\t"open\n${filler('\t')}2\tclosed"\n`,
-      '"open',
-      /^file:1202: .*quotes in this row are read as text/,
-    ],
-    [
-      'a backslash',
-      ',',
-      `1,"say \\"hi\\""\n${filler(',')}2,"closed"\n`,
-      'say "hi"',
-      /^file:1202: .*a backslash escapes a quote/,
-    ],
+  for (const [name, separator, irregular, error] of [
+    ['a stray quote', '\t', '1\t"open\n2\tx\n', /file:1202: .*`quote: ''`/],
+    ['a quote after a backslash', ',', '1,"say \\"hi\\""\n', /file:1202: .*`escape: '\\\\'`/],
+    ['an escaped tab', '\t', '1\ta\\tb\n', /file:1202: .*`escape: 'mysql'`/],
   ] as const) {
-    it(`reads ${name} beyond the sample, with a warning`, async () => {
-      for (const splitBytes of [8_000_000, 100_000]) {
-        const { values, warnings } = await readFile(`a${separator}b\n${filler(separator)}${irregular}`, 'csv', {
-          splitBytes,
-        })
-        expect(values).to.have.length(2402)
-        expect(values[1200]).to.deep.equal({ a: '1', b: expected })
-        expect(warnings).to.have.length(1)
-        expect(warnings[0]).to.match(warning)
-      }
+    it(`fails for ${name} beyond the sample`, async () => {
+      const text = `a${separator}b\n${filler(separator)}${irregular}`
+      for (const splitBytes of [8_000_000, 100_000])
+        expect(String(await failureOf(readFile(text, 'csv', { splitBytes })))).to.match(error)
     })
   }
 
-  it('does not divide a cell at a line break that follows an escaped quote beyond the sample', async () => {
-    const text = `a,b\n${filler(',')}1,"3\\" wide\npipe"\n2,x\n`
-    const { values, splits } = await readFile(text, 'csv', { splitBytes: filler(',').length + 1 })
-    expect(splits).to.equal(2)
-    expect(values.slice(1200)).to.deep.equal([
-      { a: '1', b: '3" wide\npipe' },
-      { a: '2', b: 'x' },
-    ])
+  it('does not divide a cell at a line break that follows an escaped quote', async () => {
+    for (const { values } of await readBothWays('a,b\n1,"3\\" wide\npipe"\n2,x\n', 'csv'))
+      expect(values).to.deep.equal([
+        { a: '1', b: '3" wide\npipe' },
+        { a: '2', b: 'x' },
+      ])
   })
 
   it('does not divide a cell that is larger than what the planner reads at a time', async () => {
@@ -406,16 +397,31 @@ describe('CSV as other programs write it', () => {
     expect(await valuesOf(['c', 'd'])).to.deep.equal([{ a: '1', b: '2', c: '3' }])
   })
 
+  it('gives a column the letter case of the field, if only that column can be meant', async () => {
+    const valuesOf = async (header: string, fields: string[]) =>
+      (await readFile(`${header}\n1,2\n`, 'csv', { job: { fields } })).values
+    expect(await valuesOf('Land,ÄRA', ['land', 'ära'])).to.deep.equal([{ land: '1', ära: '2' }])
+    expect(await valuesOf('Land,land', ['land'])).to.deep.equal([{ land: '2' }])
+    expect(await valuesOf('Land,LAND', ['land'])).to.deep.equal([{ Land: '1', LAND: '2' }])
+    expect(await valuesOf('Land,n', ['land', 'Land'])).to.deep.equal([{ Land: '1', n: '2' }])
+  })
+
   it('finds the same records in pieces as in the whole file, whatever its quotes are (random)', async () => {
     const cell = fc.constantFrom('a', 'b', 'c', '"a"', '"a', 'a"', '"a""b"', '"a\\"b"', '"a\nb"', '# a', '', 'a\\')
     const rows = fc.array(fc.array(cell, { minLength: 3, maxLength: 3 }), { maxLength: 6 })
     await fc.assert(
-      fc.property(rows, fc.constantFrom(',', '\t'), async (table, separator) => {
-        const text = [['x', 'y', 'z'], ...table].map((row) => `${row.join(separator)}\n`).join('')
-        const [whole, divided] = await readBothWays(text, 'csv', { skips: true, separator, headerLine: 1 })
-        expect(divided.values).to.deep.equal(whole.values)
-        expect(divided.skipped.length).to.equal(whole.skipped.length)
-      }),
+      fc.property(
+        rows,
+        fc.constantFrom(',', '\t'),
+        fc.constantFrom(...csvChoices.escape),
+        async (table, separator, style) => {
+          const text = [['x', 'y', 'z'], ...table].map((row) => `${row.join(separator)}\n`).join('')
+          const reading = { skips: true, separator, headerLine: 1, quote: '"', escape: style } as const
+          const [whole, divided] = await readBothWays(text, 'csv', reading)
+          expect(divided.values).to.deep.equal(whole.values)
+          expect(divided.skipped.length).to.equal(whole.skipped.length)
+        },
+      ),
       { numRuns: 150 },
     )
   })
@@ -426,6 +432,7 @@ describe('CSV as other programs write it', () => {
       [{ escape: '/' }, '`escape`'],
       [{ comment: '//' }, '`comment`'],
       [{ extraCells: 'drop' }, '`extraCells`'],
+      [{ keepRows: ['long'] }, '`keepRows`'],
       [{ inputFormat: 'xml' }, '`inputFormat`'],
       [{ separator: ';', comment: ';' }, 'must differ'],
       [{ separator: ';', inputFormat: 'json' }, 'cannot be combined'],

@@ -42,6 +42,7 @@ describe('the record reader of a split', () => {
     '\n\n',
     'a\r\n\r\nb\r\n',
     'é\nß',
+    'a\n\ufeffb\ufffd',
     '😀\r\n😀',
     'a\nb\nc',
     `${'x'.repeat(300_000)}\n${'é'.repeat(200_000)}\nlast`,
@@ -71,12 +72,13 @@ describe('the record reader of a split', () => {
     ])
   })
 
-  it('reads invalid UTF-8 as U+FFFD and keeps the bytes', async () => {
+  it('keeps the bytes of invalid UTF-8, and refuses them as text', async () => {
     const [first, second] = await read(
       makeSplit([{ key: 'k', offset: 0, content: Buffer.from([0x61, 0xff, 0x0a, 0xc3]) }]),
       'lines',
     )
-    expect([first?.text, second?.text]).to.deep.equal(['a\ufffd', '\ufffd'])
+    const [whole] = await read(makeSplit([{ key: 'k', offset: 0, content: Buffer.from([0x61, 0xff]) }]), 'whole')
+    for (const record of [first, second, whole]) expect(() => record?.text).to.throw(/not UTF-8.*`encoding/)
     expect([...(first?.bytes ?? [])]).to.deep.equal([0x61, 0xff])
     expect(second?.offset).to.equal(3)
   })

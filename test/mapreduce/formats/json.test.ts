@@ -57,6 +57,16 @@ describe('JSON input', () => {
       expect(values).to.deep.equal([[1, 2]])
   })
 
+  it('refuses pages of objects, unless the caller says that each array is a record', async () => {
+    for (const between of ['', '\n']) {
+      const pages = `[{"a":1},{"a":2}]${between}[{"a":3}]`
+      for (const message of await errorsOf(pages, 'json-file', { skips: true }))
+        expect(message).to.match(/^file:1: .*an array of objects.*`inputFormat: 'jsonl'`/)
+      for (const { values } of await readBothWays(pages, 'json-file', { inputFormat: 'jsonl' }))
+        expect(values).to.deep.equal([[{ a: 1 }, { a: 2 }], [{ a: 3 }]])
+    }
+  })
+
   for (const [name, content, line] of [
     ['a line that was cut off', '{"a":1}\n{"a":2,"b":\n{"a":3}\n', 2],
     ['a line that was cut off in a string', '{"a":1}\n{"a":"x\n{"a":3}\n', 2],
@@ -90,25 +100,12 @@ describe('JSON input', () => {
       x: Number('0.12345678901234567'),
     }
 
-    it('are bigints with exactNumbers, and keep their digits in the text', async () => {
+    it('are bigints, and keep their digits in the text', async () => {
       for (const content of [`${line}\n${line}`, `[${line},${line}]`])
-        for (const { values, texts, warnings } of await readBothWays(content, 'json-file', {
-          job: { exactNumbers: true },
-        })) {
+        for (const { values, texts } of await readBothWays(content, 'json-file')) {
           expect(values).to.deep.equal([exact, exact])
           expect(texts[1]).to.include('"id":1311870245190434817,').and.include('" 1311870245190434817"')
-          expect(warnings).to.deep.equal([])
         }
-    })
-
-    it('are numbers otherwise, with a warning only if digits change', async () => {
-      const { values, warnings } = await readFile(
-        `{"a":" 1311870245190434817","b":100000000000000000000}\n${line}\n`,
-        'json-file',
-      )
-      expect(values[1]).to.deep.equal(JSON.parse(line))
-      expect(warnings).to.have.length(1)
-      expect(warnings[0]).to.match(/^file:2: .*is rounded.*exactNumbers/)
     })
   })
 })
@@ -148,7 +145,9 @@ describe('the format of a file', () => {
     expect((await errorsOf(content, 'csv'))[0]).to.match(/the file is JSON, and not CSV$/)
     for (const message of await errorsOf(content, 'csv', { job: { input: 'csv' } }))
       expect(message).to.match(/the file is JSON, but the job reads CSV/)
-    expect((await readFile(content, 'csv', { inputFormat: 'csv' })).values).to.deep.equal([{ '{"a":1}': '{"a":2}' }])
+    expect(
+      (await readFile(content, 'csv', { inputFormat: 'csv', separator: ',', headerLine: 1 })).values,
+    ).to.deep.equal([{ '{"a":1}': '{"a":2}' }])
     expect((await readFile('5\n6\n', 'csv', { ...auto, inputFormat: 'json' })).values).to.deep.equal([5, 6])
     expect((await errorsOf(content, 'lines', { inputFormat: 'json' }))[0]).to.include('`inputFormat` applies only')
   })

@@ -6,6 +6,7 @@ import { Readable } from 'node:stream'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
+import { converterOf } from '../../../src/mapreduce/formats/parquet-values.js'
 import { partitionColumns } from '../../../src/mapreduce/formats/partition-columns.js'
 import { type FileOptions, planFiles } from '../../../src/mapreduce/plan/plan-files.js'
 import type { HeldSplit } from '../../../src/mapreduce/plan/splits.js'
@@ -25,16 +26,11 @@ const pageRows = Array.from({ length: 60 }, (_, id) => ({
 }))
 
 /** Returns the rows of files or of a stream. */
-async function rowsOf(
-  paths: string[],
-  fileOptions: FileOptions,
-  fields?: string[],
-  warn?: (text: string) => void,
-): Promise<unknown[]> {
+async function rowsOf(paths: string[], fileOptions: FileOptions, fields?: string[]): Promise<unknown[]> {
   const options = { splitBytes: 1000, maxTasks: 100, records: 'csv', signal: new AbortController().signal } as const
   const rows: unknown[] = []
   for (const split of (await planFiles(paths, undefined, options, fileOptions)).splits as HeldSplit[]) {
-    const reader = new RecordReader(await split.read(0, split.length), 'csv', warn, { ...job, fields })
+    const reader = new RecordReader(await split.read(0, split.length), 'csv', { ...job, fields })
     await reader.each(({ value }) => void rows.push(value))
   }
   return rows
@@ -65,14 +61,12 @@ describe('Parquet files', () => {
     ],
   }
 
-  it('give every type without loss with exactNumbers', async () => {
+  it('give every type without loss', async () => {
     const expected = [0, 1, 2].map((row) =>
       Object.fromEntries(Object.entries(types).map(([name, values]) => [name, values[row] ?? null])),
     )
-    const reading = { job: { ...job, exactNumbers: true } }
-    for (const { values, texts, warnings } of await readBothWays(fixture('types'), 'csv', reading)) {
+    for (const { values, texts } of await readBothWays(fixture('types'), 'csv', { job })) {
       expect(values).to.deep.equal(expected)
-      expect(warnings).to.deep.equal([])
       const [first, second] = values as { bytes: Uint8Array }[]
       expect(first?.bytes).not.to.equal(second?.bytes)
       expect(texts[0]).to.include('"map":{"__proto__":1,"b":null}')
@@ -80,11 +74,17 @@ describe('Parquet files', () => {
     }
   })
 
-  it('warn of each column whose numbers were rounded, with the row', async () => {
-    const { values, warnings } = await readFile(fixture('types'), 'csv', { job })
-    expect(values[1]).to.include({ id: 2 ** 53, wide: -0.12345678901234568 })
-    const parts = warnings.map((text) => /^file \((row \d)\): .* column "(\w+)" .*`exactNumbers/.exec(text)?.slice(1))
-    expect(parts).to.deep.equal(['id', 'uint64', 'wide'].map((name) => ['row 2', name]))
+  it('give a time that its writer has moved into another day as a time of day', () => {
+    const convert = converterOf({ name: 'opens', type: 'INT64', converted_type: 'TIME_MICROS' }, 'opens')
+    const times = [-2.5, 0, 24, 25].map((hours) => convert(BigInt(hours * 3_600_000_000)))
+    expect(times).to.deep.equal(['21:30:00.000', '00:00:00.000', '24:00:00.000', '01:00:00.000'])
+  })
+
+  it('refuse text that is not UTF-8, with its row and column', async () => {
+    const file = fixture('types')
+    for (let at = file.indexOf('ü'); at >= 0; at = file.indexOf('ü', at)) file[at] = 0xfc
+    for (const error of await errorsOf(file, 'csv', { job }))
+      expect(error).to.match(/^file \(row 1\): .*column "text" has the text "Z\\xfc.*not UTF-8/)
   })
 
   it('are read as DuckDB and Spark write them', async () => {
@@ -146,7 +146,7 @@ describe('Parquet files', () => {
 
   const tables = { 'Delta Lake': '_delta_log/0.json', Hudi: '.hoodie/1.commit', Iceberg: 'metadata/v1.metadata.json' }
   for (const [format, marker] of Object.entries(tables))
-    it(`are refused in a table of ${format}, or read with a warning if each is named`, () =>
+    it(`are refused in a table of ${format}, unless each is named and the format is set`, () =>
       withTempDirectory(async (directory) => {
         const names = [
           't/data/k=1/a.parquet',
@@ -161,15 +161,13 @@ describe('Parquet files', () => {
           await writeFile(path, fixture('duckdb'))
         }
         for (const path of ['.', 't', 't/data/k=1', 't/**/*.parquet']) {
-          const error = await failureOf(rowsOf([join(directory, path)], { directory }))
+          const error = await failureOf(rowsOf([join(directory, path)], { directory, inputFormat: 'parquet' }))
           expect(error).to.include({ code: 'INPUT_UNREADABLE' })
           expect(String(error)).to.include(`the ${format} table`)
         }
-        const warnings: string[] = []
         const allowed = [...paths.slice(0, 2), join(directory, 'data')]
-        expect(await rowsOf(allowed, { directory }, undefined, (text) => warnings.push(text))).to.have.length(6)
-        expect(warnings).to.have.length(1)
-        expect(warnings[0]).to.include(`the ${format} table`)
+        expect(String(await failureOf(rowsOf(allowed, { directory })))).to.include("`inputFormat: 'parquet'`")
+        expect(await rowsOf(allowed, { directory, inputFormat: 'parquet' })).to.have.length(6)
         const whole = { splitBytes: 1e6, maxTasks: 1, records: 'whole', signal: new AbortController().signal } as const
         expect((await planFiles([directory], undefined, whole, { directory })).splits).to.have.length(1)
       }))
@@ -195,34 +193,36 @@ describe('Parquet files', () => {
     'parent-snapshot-id': parent,
     summary: { operation },
   })
-  for (const [history, isCurrent, metadata] of [
-    ['Delta Lake has removed only other files', true, delta({ add: { path } }, { remove: { path: 'a.parquet' } })],
-    ['Delta Lake has removed them', false, delta({ add: { path } }, { remove: { path } })],
-    ['Delta Lake has deleted some of their rows', false, delta({ add: { path, deletionVector: {} } })],
-    ['Delta Lake has not committed them', false, delta({ add: { path: 'a.parquet' } })],
-    ['Iceberg has only appended', true, iceberg(2, snapshot(1), snapshot(2, 1))],
-    ['Iceberg has overwritten rows', false, iceberg(2, snapshot(1), snapshot(2, 1, 'overwrite'))],
-    ['Iceberg has rolled back', false, iceberg(1, snapshot(1), snapshot(2, 1))],
-    ['Iceberg has replaced the table', false, iceberg(2, snapshot(1), snapshot(2))],
-    ['Iceberg has expired a snapshot', false, iceberg(2, snapshot(2))],
+  for (const [history, outcome, metadata] of [
+    ['Delta Lake has removed only other files', 'read', delta({ add: { path } }, { remove: { path: 'a.parquet' } })],
+    ['Delta Lake has removed them', 'refused', delta({ add: { path } }, { remove: { path } })],
+    ['Delta Lake has deleted some of their rows', 'refused', delta({ add: { path, deletionVector: {} } })],
+    ['Delta Lake has not committed them', 'refused', delta({ add: { path: 'a.parquet' } })],
+    ['Iceberg has only appended', 'read only with inputFormat', iceberg(2, snapshot(1), snapshot(2, 1))],
+    ['Iceberg has overwritten rows', 'refused', iceberg(2, snapshot(1), snapshot(2, 1, 'overwrite'))],
+    ['Iceberg has rolled back', 'refused', iceberg(1, snapshot(1), snapshot(2, 1))],
+    ['Iceberg has replaced the table', 'refused', iceberg(2, snapshot(1), snapshot(2))],
+    ['Iceberg has expired a snapshot', 'refused', iceberg(2, snapshot(2))],
   ] as const)
-    it(`are ${isCurrent ? 'read with a warning' : 'refused'} if ${history}`, () =>
+    it(`are ${outcome} if ${history}`, () =>
       withTempDirectory(async (directory) => {
         const texts = metadata.map(([name, content]) => [name, JSON.stringify(content)] as const)
         for (const [name, content] of [...texts, [decodeURI(path), fixture('duckdb')] as const]) {
           await mkdir(dirname(join(directory, name)), { recursive: true })
           await writeFile(join(directory, name), content)
         }
-        const warnings: string[] = []
-        const rows = rowsOf([join(directory, 'data')], { directory }, undefined, (text) => warnings.push(text))
-        if (isCurrent) expect([(await rows).length, warnings.length]).to.deep.equal([2, 1])
-        else expect(await failureOf(rows)).to.include({ code: 'INPUT_UNREADABLE' })
+        for (const inputFormat of [undefined, 'parquet'] as const) {
+          const rows = rowsOf([join(directory, 'data')], { directory, inputFormat })
+          if (outcome === 'read' || (inputFormat && outcome !== 'refused')) expect(await rows).to.have.length(2)
+          else expect(await failureOf(rows)).to.include({ code: 'INPUT_UNREADABLE' })
+        }
       }))
 
   it('decode only the fields of the job, if they have all of them', async () => {
     const read = async (name: string, fields: string[]) =>
       (await readFile(fixture(name), 'csv', { job: { ...job, fields } })).values
     expect(await read('encrypted-column', ['open'])).to.deep.equal([{ open: 1 }])
+    expect(await read('encrypted-column', ['Open'])).to.deep.equal([{ Open: 1 }])
     expect(await read('pages-v1', ['id', 'misspelled'])).to.deep.equal(pageRows)
   })
 

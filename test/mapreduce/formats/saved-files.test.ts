@@ -27,7 +27,6 @@ const savers: Readonly<Record<string, (text: string) => Uint8Array>> = {
   'with CR alone': (text) => Buffer.from(text.replaceAll('\n', '\r')),
   'as Windows "Unicode" (UTF-16)': (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`, 'utf16le'),
   'in big-endian UTF-16': utf16be,
-  'in UTF-16 without a byte-order mark': (text) => Buffer.from(text, 'utf16le'),
   'by gzip': (text) => zlib.gzipSync(text),
   'by gzip, in UTF-16': (text) => zlib.gzipSync(utf16be(text)),
 }
@@ -41,26 +40,23 @@ describe('reading files as common programs save them', () => {
   })
   afterEach(() => rm(directory, { recursive: true }))
 
-  /** Returns the value or text of every record in a file, with the warnings and the records' positions. */
+  /** Returns the value or text of every record in a file, with the records' positions. */
   async function read(
     content: Uint8Array,
     records: RecordKind,
     splitBytes = 1_000_000,
     more: Partial<FileOptions> = {},
-  ): Promise<{ found: unknown[]; warnings: string[]; splits: number; positions: string[] }> {
+  ): Promise<{ found: unknown[]; splits: number; positions: string[] }> {
     const path = join(directory, 'file')
     await writeFile(path, content)
     const options = { splitBytes, maxTasks: 100_000, records, signal }
     const temporary = await mkdtemp(join(directory, 'temporary-'))
     const plan = await planFiles(more.stream ? [] : [path], undefined, options, { directory: temporary, ...more })
     const found: unknown[] = []
-    const warnings: string[] = []
     const positions: string[] = []
     for (const split of plan.splits) {
       if (split.kind !== 'held') throw new Error('not held')
-      const reader = new RecordReader(await split.read(0, split.length), records, (text) => {
-        warnings.push(`${reader.positionOf(undefined)}: ${text}`.replace(path, 'file'))
-      })
+      const reader = new RecordReader(await split.read(0, split.length), records)
       try {
         await reader.each((record) => {
           found.push(record.value ?? record.text)
@@ -70,7 +66,7 @@ describe('reading files as common programs save them', () => {
         throw new Error(`${reader.positionOf(undefined)?.replace(path, 'file')}: ${(error as Error).message}`)
       }
     }
-    return { found, warnings, splits: plan.splits.length, positions }
+    return { found, splits: plan.splits.length, positions }
   }
 
   const lines = Array.from({ length: 40 }, (_, number) => `${number} Müller, 5 €`)
@@ -89,7 +85,6 @@ describe('reading files as common programs save them', () => {
         const divided = await read(save(text), kind, 100)
         expect(divided.found).to.deep.equal(expected)
         expect(divided.splits).to.be.greaterThan(5)
-        expect(divided.warnings).to.deep.equal([])
       })
     }
   }
@@ -112,6 +107,12 @@ describe('reading files as common programs save them', () => {
     'a title with commas': 'People, towns, and more\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'comments above the header': '# by Ann, Bob, Cy\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'the headers of two files': 'name,city\nAnn,Rome\nname,city\nBob,Oslo\nCy,Bonn\n',
+    'a second header in capitals': 'name,city\nAnn,Rome\nName,CITY\nBob,Oslo\nCy,Bonn\n',
+    'dashes below the header': 'name,city\n----,----\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'a rule across the table': 'name,city\n=========\nAnn,Rome\nBob,Oslo\nCy,Bonn\n---------\n',
+    'an end-of-file mark after the last cell': 'name,city\r\nAnn,Rome\r\nBob,Oslo\r\nCy,Bonn\x1a',
+    'an end-of-file mark on its own line': 'name,city\r\nAnn,Rome\r\nBob,Oslo\r\nCy,Bonn\r\n\x1a',
+    'zeros that fill the last block': `name,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n${'\0'.repeat(9000)}`,
     'mixed line endings': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
   })) {
     it(`reads CSV with ${way}`, async () => {
@@ -129,16 +130,7 @@ describe('reading files as common programs save them', () => {
         { column_1: '1', n: '6' },
       ],
     ],
-    [
-      'most rows short',
-      'a,b,c\nx,2\ny,4\n',
-      [
-        { a: 'x', b: '2', c: '' },
-        { a: 'y', b: '4', c: '' },
-      ],
-    ],
     ['one column, and a comma in it', 'a\nAnn\nDoe, Jo\nCy\n', [{ a: 'Ann' }, { a: 'Doe, Jo' }, { a: 'Cy' }]],
-    ['as many commas as semicolons', 'a;b, kg\nx;1,5\n', [{ a: 'x', 'b, kg': '1,5' }]],
     [
       'tabs around empty cells',
       'a\tb\tc\n\t\t3\n"1"\t\t x\n',
@@ -154,16 +146,6 @@ describe('reading files as common programs save them', () => {
     })
   }
 
-  it('reports its guesses about a CSV file once', async () => {
-    for (const splitBytes of [1000, 1]) {
-      const warningsOf = async (text: string) => (await read(Buffer.from(text), 'csv', splitBytes)).warnings.join('\n')
-      expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*the rows above it are skipped.*$/)
-      expect(await warningsOf('1,Ann\n2,Bob\n')).to.match(/^file:1: "1,Ann": .*looks like data.*$/)
-      expect(await warningsOf('a,b\nx,2\nTotal,2\n')).to.match(/^file.* "Total,2": .*a total of other rows.*$/)
-      expect(await warningsOf('land,2024,2025\nFR,1,2\n')).to.equal('')
-    }
-  })
-
   for (const [text, csv] of [
     ['name:city\nAnn:Rome\nBob:Oslo\nCy:Bonn\n', { separator: ':' }],
     ['made,today\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { headerLine: 2 }],
@@ -173,10 +155,7 @@ describe('reading files as common programs save them', () => {
     it(`reads CSV with explicit ${Object.keys(csv).join(' and ')}`, async () => {
       for (const [way, save] of Object.entries(savers))
         for (const splitBytes of [1000, 1])
-          expect(await read(save(text), 'csv', splitBytes, { csv }), way).to.deep.include({
-            found: people,
-            warnings: [],
-          })
+          expect((await read(save(text), 'csv', splitBytes, { csv })).found, way).to.deep.equal(people)
     })
   }
 
@@ -229,21 +208,24 @@ describe('reading files as common programs save them', () => {
       expect((await read(Buffer.from(text), 'json-file', 100)).found).to.deep.equal(values)
   })
 
-  it('decodes a legacy code page if it is specified, and otherwise fails or warns', async () => {
+  it('decodes a legacy code page if it is specified, and otherwise fails', async () => {
     const text = Buffer.from('name,city\nM\xfcller,5 \x80\nAnn,Rome\n', 'latin1')
     const named = await read(text, 'csv', 1000, { encoding: 'windows-1252' })
     expect(named.found).to.deep.equal([
       { name: 'Müller', city: '5 €' },
       { name: 'Ann', city: 'Rome' },
     ])
-    const error = await read(text, 'csv').catch((thrown: Error) => thrown)
-    expect((error as Error).message).to.match(
-      /^file:2: "M\ufffdller,5 \ufffd": the text is not UTF-8: specify its encoding/,
-    )
-    const { found, warnings } = await read(text, 'lines')
-    expect(found[1]).to.equal('M\ufffdller,5 \ufffd')
-    expect(warnings).to.have.length(1)
-    expect(warnings[0]).to.match(/^file:2: .* is not UTF-8/)
+    for (const kind of ['csv', 'lines'] as const) {
+      const error = await read(text, kind).catch((thrown: Error) => thrown)
+      expect((error as Error).message).to.match(
+        /^file:2: "M\ufffdller,5 \ufffd": the text is not UTF-8: specify its encoding/,
+      )
+    }
+  })
+
+  it('decodes UTF-16 without a byte order mark if it is specified', async () => {
+    const { found } = await read(Buffer.from(csv, 'utf16le'), 'csv', 1000, { encoding: 'utf-16le' })
+    expect(found).to.deep.equal(rows)
   })
 
   it('reads a stream with arbitrary chunk boundaries', async () => {
@@ -275,8 +257,6 @@ describe('reading files as common programs save them', () => {
     ['an unterminated quote', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
     ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is not valid JSON/],
     ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: extract it, or save it as CSV/],
-    ['a bzip2 file', 'lines', 'BZh91AY&SY\xff', /^file:1: .*compressed with bzip2/],
-    ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
     ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be decompressed/],
   ] as const) {
     it(`reports the line and the cause of ${what}`, async () => {
@@ -284,14 +264,6 @@ describe('reading files as common programs save them', () => {
       expect((error as Error).message).to.match(message)
     })
   }
-
-  it('warns of a row that is too short', async () => {
-    const { found, warnings } = await read(Buffer.from('a,b\n1,2\n3\n4,5\n'), 'csv')
-    expect(found[1]).to.deep.equal({ a: '3', b: '' })
-    expect(warnings).to.deep.equal([
-      'file:3: "3": the row has fewer cells than the header: the missing cells are treated as empty',
-    ])
-  })
 
   it('tracks the line number of each record', async () => {
     const { positions } = await read(Buffer.from('\ufeffa,b\r\n1,"x\r\ny"\r\n3,4\r\n'), 'csv')

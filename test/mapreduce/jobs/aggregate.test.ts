@@ -65,7 +65,7 @@ describe('the built-in jobs over columns', () => {
   const column = (...cells: string[]) => `id;n\n${cells.map((cell) => `1;${cell}\n`).join('')}`
 
   it('gives the same result with more groups than a task holds, and with rows that need the general reader', async () => {
-    const odd = ['Total,x,1', 'id,name,amount', ',,', '# note', '7,"a ""b""\nc",2.25', '8,short']
+    const odd = ['#1,x,1', 'id,name,amount', ',,', '--,----,------', '7,"a ""b""\nc",2.25', '8,sparse,']
     const rows = Array.from({ length: 30_000 }, (_, id) =>
       id % 1000 === 999 ? odd[((id / 1000) % odd.length) >> 0] : `${id},"customer, nº ${id % 10_000}",${id % 7}.5`,
     )
@@ -74,7 +74,11 @@ describe('the built-in jobs over columns', () => {
     // A job that may skip records emits a pair for each.
     const [held, general] = [await run({ splitBytes: 400_000 }), await run({ skipBadRecords: 1 })]
     expect(held.rows).to.have.length(9993).and.deep.equal(general.rows)
-    expect(held.warnings.join()).to.include('total').and.include('header is repeated')
+    for (const [footer, error] of [
+      ['Total,,1', /:30007: .*a total/],
+      ['\nnote,,', /:30008: .*a note/],
+    ] as const)
+      expect(await aggregate(`${text}\n${footer}`, { by: 'name', count: true }).catch(String)).to.match(error)
   })
 
   it('aggregate takes the NULL of MySQL for a null', async () => {
@@ -211,14 +215,14 @@ describe('the built-in jobs over columns', () => {
     expect(rows).to.deep.equal([[1]])
   })
 
-  it('aggregate reads a stored value as CSV only if it is a table and cannot be JSON', async () => {
+  it('aggregate reads a stored value as CSV only if its key says so, and it cannot be JSON', async () => {
     const { kv, runner } = cluster.first
     const cases: [key: string, value: string, count: number, warning: RegExp][] = [
       ['a.csv', 'city\nRome\nOslo\n', 2, /^$/],
-      ['b', '"id","city"\n1,Rome\n2,Oslo\n', 2, /read as CSV/],
+      ['b', '"id","city"\n1,Rome\n2,Oslo\n', 0, /Skipped.*end its key with .csv/],
       ['c.csv', '"a,b"\n"c,d"', 2, /^$/],
       ['d.csv', '7', 1, /^$/],
-      ['e', '[{"a":1},\n{"a":2}]', 1, /array is one record/],
+      ['e', '[{"a":1},\n{"a":2}]', 0, /Skipped.*an array of objects/],
       ['f', 'not, JSON', 0, /Skipped/],
     ]
     for (const [prefix, value, count, warning] of cases) {

@@ -17,12 +17,12 @@ export interface Reading extends FromFilesOptions {
   readonly skips?: boolean
 }
 
-/** Warnings, skipped records and errors begin with their line, as in `file:3: …`. */
+/** Skipped records and errors begin with their line, as in `file:3: …`. */
 export async function readFile(content: string | Uint8Array, records: RecordKind, reading: Reading = {}) {
   const { name = 'file', splitBytes = 8_000_000, job, skips, ...options } = reading
   const directory = await mkdtemp(join(tmpdir(), 'quorate-read-'))
   const path = join(directory, name)
-  const result = { values: [] as unknown[], texts: [] as string[], warnings: [] as string[], skipped: [] as string[] }
+  const result = { values: [] as unknown[], texts: [] as string[], skipped: [] as string[] }
   try {
     await mkdir(dirname(path), { recursive: true })
     await writeFile(path, content)
@@ -30,12 +30,12 @@ export async function readFile(content: string | Uint8Array, records: RecordKind
     const splits = (await planFiles([path], undefined, plan, { ...fromFiles(path, options), directory }))
       .splits as HeldSplit[]
     for (const split of splits) {
-      const notes: [string[], string][] = []
-      const note = (list: string[], text: unknown) => notes.push([list, `${reader.positionOf(undefined)}: ${text}`])
+      const skipped: string[] = []
       const resolve = async (text: string) => (await resolvePosition(text, split)).replace(path, 'file')
       const bytes = await split.read(0, split.length)
-      const reader: RecordReader = new RecordReader(bytes, records, (text) => note(result.warnings, text), job)
-      if (skips) reader.maySkip = (error) => note(result.skipped, (error as Error).message) > 0
+      const reader = new RecordReader(bytes, records, job)
+      if (skips)
+        reader.maySkip = (error) => skipped.push(`${reader.positionOf(undefined)}: ${(error as Error).message}`) > 0
       try {
         await reader.each(({ value, text }) => {
           result.values.push(value)
@@ -44,7 +44,7 @@ export async function readFile(content: string | Uint8Array, records: RecordKind
       } catch (error) {
         throw new Error(await resolve(`${reader.positionOf(undefined)}: ${(error as Error).message}`))
       }
-      for (const [list, text] of notes) list.push(await resolve(text))
+      for (const text of skipped) result.skipped.push(await resolve(text))
     }
     return { ...result, splits: splits.length }
   } finally {

@@ -137,6 +137,7 @@ export const jobTrials: Trials = {
       separator: [','],
       columns: [['c', 'd']],
       comment: ['#', ''],
+      keepRows: [['short', 'totals', 'headers', 'empty']],
     }),
     run: async (options, f) =>
       runJob(f.store, {
