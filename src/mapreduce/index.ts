@@ -54,6 +54,7 @@ export {
   type MapContext,
   type RecordOf,
   type ReduceContext,
+  type ReduceResult,
   type StreamingJobDefinition,
   type TaskContext,
 } from './api/job.js'

@@ -1,66 +1,85 @@
 /**
- * MemoryJobs runs the MapReduce jobs of a store in memory, with the runner of a local store.
+ * MemoryJobs runs the MapReduce jobs of one connection to a store in memory, with the runner of a local store.
  *
  * Invariants:
- * 1. All connections share one runner, which has a connection of its own, and runs in real time.
- * 2. There are no files, processes or timers before the first job, or after the last connection has closed.
+ * 1. A connection runs the tasks of its own jobs, in real time. It can follow and cancel those of the others.
+ * 2. It has no files, processes or timers before its first use, or after `close`.
  */
-import { mkdtempSync } from 'node:fs'
-import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { inBackground } from '../base/background.js'
-import { ClosedError } from '../base/errors.js'
+import { ClosedError, UnavailableError } from '../base/errors.js'
+import { getOrCreate } from '../base/get-or-create.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
+import type { KV } from '../kv/kv.js'
 import type { JobHandle } from '../mapreduce/api/job-handle.js'
-import { localNodeId as nodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
+import type { JobMessenger } from '../mapreduce/api/runner-context.js'
 import { JobRunner } from '../mapreduce/runner.js'
-import { checkTaskOptions, type JobRunnerOptions } from '../mapreduce/runner-options.js'
-import type { ModelKV } from './model-kv.js'
+import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
+import { RunDirectory } from '../node/run-directory.js'
+import type { RequestHandler } from '../transport/rpc/messenger.js'
+
+/** The request handlers of the connections of a store, by address and method. */
+export type JobHandlers = Map<string, Map<string, RequestHandler>>
 
 type Options = Pick<JobRunnerOptions, 'jobs' | 'workers'>
 
 export class MemoryJobs {
+  readonly #kv: KV
   readonly #options: Options
-  readonly #connect: () => ModelKV
-  /** The connections that are open. */
-  readonly #users = new Set<object>()
-  #started: { readonly runner: JobRunner; readonly kv: ModelKV; readonly temporaryFolder: string } | undefined
+  readonly #handlers: JobHandlers
+  readonly #directory = new RunDirectory(tmpdir())
+  #runner: JobRunner | undefined
+  #isClosed = false
+  readonly #removeDirectory = (): void => this.#directory.remove()
 
-  /** @throws InvalidArgumentError if an option is invalid */
-  constructor(options: Options, connect: () => ModelKV) {
-    checkTaskOptions(options)
+  constructor(kv: KV, options: Options, handlers: JobHandlers) {
+    this.#kv = kv
     this.#options = options
-    this.#connect = connect
+    this.#handlers = handlers
   }
 
-  addUser(user: object): void {
-    this.#users.add(user)
+  /** @throws ClosedError */
+  get runner(): JobRunner {
+    if (this.#isClosed) throw new ClosedError('The store is closed')
+    if (this.#runner !== undefined) return this.#runner
+    // Tests need not close a store in memory.
+    process.once('exit', this.#removeDirectory)
+    const nodeId = `memory-${this.#handlers.size + 1}`
+    this.#runner = new JobRunner({
+      ...this.#options,
+      kv: this.#kv,
+      nodeId,
+      messenger: messengerOf(nodeId, this.#handlers),
+      peers: () => [{ id: nodeId, address: nodeId }],
+      jobStorage: forOwnJobs(),
+      temporaryFolder: this.#directory.path,
+      prepareFolder: () => this.#directory.create(),
+    })
+    return this.#runner
   }
 
-  /** @throws ClosedError if the user has been removed */
-  runnerFor(user: object): JobRunner {
-    if (!this.#users.has(user)) throw new ClosedError('The store is closed')
-    if (this.#started === undefined) {
-      const kv = this.#connect()
-      const temporaryFolder = mkdtempSync(join(tmpdir(), 'quorate-memory-'))
-      const peers = () => [{ id: nodeId, address: nodeId }]
-      const node = { messenger: noMessenger, kv, nodeId, peers, temporaryFolder, jobStorage: forOwnJobs() }
-      this.#started = { runner: new JobRunner({ ...this.#options, ...node }), kv, temporaryFolder }
-    }
-    return this.#started.runner
+  /** Calls `closeStore` when the jobs no longer need the store, which is at once if there have been none. */
+  async close(closeStore: () => void): Promise<void> {
+    this.#isClosed = true
+    if (this.#runner === undefined) return closeStore()
+    await this.#runner.close().finally(keepProcessAlive())
+    closeStore()
+    process.off('exit', this.#removeDirectory)
+    this.#removeDirectory()
   }
+}
 
-  /** Ends the jobs when the last user has gone. */
-  async removeUser(user: object): Promise<void> {
-    this.#users.delete(user)
-    if (this.#users.size > 0 || this.#started === undefined) return
-    const { runner, kv, temporaryFolder } = this.#started
-    this.#started = undefined
-    await runner.close().finally(keepProcessAlive())
-    kv.close()
-    await rm(temporaryFolder, { recursive: true, force: true })
+function messengerOf(address: string, handlers: JobHandlers): JobMessenger {
+  const own = getOrCreate(handlers, address, () => new Map())
+  return {
+    address,
+    handle: (method, handler) => void own.set(method, handler),
+    async request(to, method, payload, options) {
+      const handler = handlers.get(to)?.get(method)
+      if (handler === undefined) throw new UnavailableError(`${to} cannot be reached`)
+      return handler({ nodeId: address, address }, payload, options?.signal ?? new AbortController().signal)
+    },
   }
 }
 

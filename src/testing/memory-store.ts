@@ -2,7 +2,7 @@
  * `openMemory` gives an application's tests a store in memory with a clock that they control. It combines ModelKV, the
  * product's locks and job runner, and a ManualClock.
  *
- * Invariant: all connections of one store share its data, its clock and its jobs, and nothing else.
+ * Invariant: all connections of one store share its data and its clock, and nothing else.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
@@ -20,9 +20,10 @@ import type { JobOptions } from '../mapreduce/api/job-options.js'
 import type { JobSummary } from '../mapreduce/api/job-result.js'
 import type { JobOutput } from '../mapreduce/api/output.js'
 import type { JobName, NeededParams } from '../mapreduce/api/registered-jobs.js'
+import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { ManualClock } from './manual-clock.js'
-import { keptAlive, MemoryJobs } from './memory-jobs.js'
+import { type JobHandlers, keptAlive, MemoryJobs } from './memory-jobs.js'
 import { ModelKV } from './model-kv.js'
 import { ModelStore } from './model-store.js'
 import { testingShapes } from './option-shapes.js'
@@ -59,27 +60,13 @@ export interface MemoryOptions {
  */
 export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise<MemoryStore> {
   checkSurplus('openMemory', 1, arguments)
-  const { jobs, workers, ...options } = takeOptions(testingShapes.memory, rawOptions)
+  const options = takeOptions(testingShapes.memory, rawOptions)
   const { shards, requestTimeoutMs = 0 } = options
   checkTimeout('requestTimeoutMs', requestTimeoutMs)
   // Building a map validates the number of shards.
   if (shards !== undefined) makeClusterMap({ nodes: [{ id: 'any', address: 'any' }], groups: 1, shards })
-  const [store, clock] = [new ModelStore(), new ManualClock()]
-  const { locks, limits, ...settings } = options
-  const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
-  const connect = (): ModelKV => {
-    const model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
-    setRuntimeOf(model, clock)
-    return model
-  }
-  return new MemoryStore({ connect, clock, locks, jobs: new MemoryJobs({ jobs, workers }, connect) })
-}
-
-/** What the connections of a store share. */
-interface Shared extends Pick<MemoryOptions, 'locks'> {
-  readonly connect: () => ModelKV
-  readonly clock: ManualClock
-  readonly jobs: MemoryJobs
+  checkTaskOptions(options)
+  return new MemoryStore(options, new ModelStore(), new ManualClock(), new Map())
 }
 
 /** One connection to a store in memory, with the `kv`, the locks and the jobs of a node. Create one with `openMemory`. */
@@ -88,16 +75,24 @@ export class MemoryStore {
   readonly kv: Store
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
-  readonly #shared: Shared
+  readonly #options: MemoryOptions
   readonly #model: ModelKV
+  readonly #clock: ManualClock
+  readonly #jobHandlers: JobHandlers
+  readonly #jobs: MemoryJobs
 
   /** @internal */
-  constructor(shared: Shared) {
-    this.#shared = shared
-    this.#model = shared.connect()
+  constructor(options: MemoryOptions, store: ModelStore, clock: ManualClock, jobHandlers: JobHandlers) {
+    const { limits, locks, jobs, workers, ...settings } = options
+    this.#options = options
+    this.#clock = clock
+    this.#jobHandlers = jobHandlers
+    const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
+    this.#model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
+    setRuntimeOf(this.#model, clock)
     this.kv = this.#model
-    this.locks = createLocks(this.kv, shared.locks)
-    shared.jobs.addUser(this)
+    this.locks = createLocks(this.kv, locks)
+    this.#jobs = new MemoryJobs(this.kv, { jobs, workers }, jobHandlers)
   }
 
   /** Returns the lock with this name. See `Node.lock`. */
@@ -107,7 +102,7 @@ export class MemoryStore {
 
   /**
    * Runs a MapReduce job as a local store does: in real time, and in child processes unless its `engine` is `'inline'`.
-   * The job belongs to the store, so it continues until the last connection is closed. See `Node.mapReduce`.
+   * See `Node.mapReduce`.
    *
    * @example
    * await using store = await openMemory()
@@ -119,24 +114,24 @@ export class MemoryStore {
   mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
     options: JobOptions<Output, Name> & NeededParams<Name>,
   ): JobHandle<Output> {
-    return keptAlive(this.#shared.jobs.runnerFor(this).run(options))
+    return keptAlive(this.#jobs.runner.run(options))
   }
 
-  /** Returns a handle for a job that any connection has started. See `Node.job`. */
+  /** Returns a handle for a job of this connection, or for one with an `id` that any connection has started. See `Node.job`. */
   job(jobId: string): JobHandle {
-    return keptAlive(this.#shared.jobs.runnerFor(this).job(jobId))
+    return keptAlive(this.#jobs.runner.job(jobId))
   }
 
   /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Node.jobs`. */
   async jobs(options?: WaitOptions): Promise<JobSummary[]> {
-    return this.#shared.jobs.runnerFor(this).jobs(options)
+    return this.#jobs.runner.jobs(options)
   }
 
   /**
    * Returns the time of the store's clock, in milliseconds since 1970. It starts at the real time. Pass this function
    * to code that would otherwise call `Date.now()`.
    */
-  readonly now = (): number => this.#shared.clock.wallClockMs()
+  readonly now = (): number => this.#clock.wallClockMs()
 
   /**
    * Moves the clock of all connections forward by `durationMs` milliseconds. Keys expire, leases are renewed or lost,
@@ -150,7 +145,7 @@ export class MemoryStore {
       throw new InvalidArgumentError(
         `Expected \`durationMs\` to be a finite number from 0, got ${describe(durationMs)}`,
       )
-    await this.#shared.clock.advance(durationMs)
+    await this.#clock.advance(durationMs)
   }
 
   /**
@@ -158,7 +153,7 @@ export class MemoryStore {
    * locks and leases, and is closed separately.
    */
   connect(): MemoryStore {
-    return new MemoryStore(this.#shared)
+    return new MemoryStore(this.#options, this.#model.store, this.#clock, this.#jobHandlers)
   }
 
   /**
@@ -183,14 +178,15 @@ export class MemoryStore {
 
   /**
    * Releases the locks of this connection, and closes it. Pending calls reject with ClosedError or OutcomeUnknownError.
-   * Closing the last connection cancels the store's jobs, and removes their files. A store that stays open keeps the
+   * It cancels the jobs that were started here, unless they are detached. A store that stays open keeps the
    * process alive only while a job runs.
    */
   async close(): Promise<void> {
     // This sends the releases. Their responses must not be awaited, because a connection that is cut off gets none.
     const closing = this.locks.close()
-    this.#model.close()
-    await Promise.all([closing, this.#shared.jobs.removeUser(this)])
+    // The jobs need the store to clean up, but would wait for one that is cut off until its clock advances.
+    if (this.#model.cut !== 'none') this.#model.close()
+    await Promise.all([closing, this.#jobs.close(() => this.#model.close())])
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -39,17 +39,17 @@ describe('a member of this build beside one of the last release', () => {
   for (const [at, role] of ['this build', 'the last release'].entries()) {
     const pair = () => [members[at]!, members[1 - at]!] as const
 
-    it(`runs the tasks of both for a job that ${role} coordinates, and the other follows`, async () => {
+    it(`runs a job that ${role} coordinates only on that release, and the other follows`, async () => {
       const [{ build, node }, other] = pair()
       const path = join(directory, 'towns.csv')
       await writeFile(path, `id,town\n${Array.from({ length: 90 }, (_, id) => `${id},"town ${id % 3}"\n`).join('')}`)
       const expected = [0, 1, 2].map((town) => [`town ${town}`, 30])
-      const common = { input: build.fromFiles(path), output: build.toArray(), splitBytes: 300, reducers: 2 }
-      const job = node.mapReduce({ ...common, job: 'towns', params: { meetAt: join(directory, `meeting-${at}`) } })
+      const common = { input: build.fromFiles(path), output: build.toArray(), splitBytes: 300 }
+      const job = node.mapReduce({ ...common, job: 'towns' })
       const followed = other.node.job(job.jobId).result()
       const workers = new Set<string>()
       for await (const event of job) if (event.type === 'task-started') workers.add(event.nodeId)
-      expect([...workers]).to.have.members(['n0', 'n1'])
+      expect([...workers]).to.have.members([`n${at}`])
       const { output } = await job.result()
       expect(output.pairs).to.have.deep.members(expected)
       expect((await followed).output).to.deep.equal(output)

@@ -186,8 +186,9 @@ export interface JobDefinition<
   format?: { method(key: Key, value: Out): string | Uint8Array }['method'] | undefined
 }
 
+/** What `reduce` returns: the output for its key, or nothing. */
 // biome-ignore lint/suspicious/noConfusingVoidType: a reduce that only emits returns nothing.
-type ReduceResult<Out> = Out | undefined | void | Promise<Out | undefined | void>
+export type ReduceResult<Out> = Out | undefined | void | Promise<Out | undefined | void>
 
 /** The definition of a job whose `reduce` iterates over its values, which need not fit in memory. */
 export interface StreamingJobDefinition<

@@ -67,6 +67,7 @@ export type JoinDefinition<Left, Right, Out, Reads = unknown, Key = JoinKey> = J
 
 /** Marks the jobs that `defineJoin` has built, in a way that other copies of the package recognize. */
 const joinMark = Symbol.for('quorate.mapreduce.join')
+const marked: object = { [joinMark]: true }
 
 /** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
@@ -107,7 +108,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const reportedByTask = new WeakMap<object, Set<Finding>>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
-    ...{ [joinMark]: true },
+    ...marked,
     streamValues: true,
     map(record, context) {
       const leftKey = joinKeyOf(left, record)

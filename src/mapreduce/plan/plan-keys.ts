@@ -1,7 +1,7 @@
 /**
  * Plans the splits of keys in the store. The store cannot report how many keys a range has, so the key space is probed
  * as a trie, with one single-entry scan for each branch. A task whose range turns out to be too large stops early, and
- * the remainder becomes one or more new ranges. A small input is not divided at all.
+ * the remainder becomes one or more new ranges. A small range is not divided at all.
  *
  * If nodes hold only some of the shards, each shard is divided separately. Some node then has all the data that a task
  * reads, however the shards have moved by the time it runs.
@@ -40,8 +40,8 @@ const remaindersPerDivision = 4
 /** Planning may scan this many times for each range that is wanted. */
 const probesPerRange = 4
 
-/** An input up to this size gets one task for each source, because a further process would cost more than it saves. */
-const smallInputBytes = 1024 * 1024
+/** A range up to this size is not divided, because further tasks and processes would cost more than they save. */
+const smallRangeBytes = 1024 * 1024
 
 const shardConcurrency = 16
 
@@ -63,9 +63,11 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
     if (isSnapshotLost(error)) throw error
   }
   const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
-    const ranges = await retry({ ...storeRetry, runtime, signal, onTransient }, () =>
-      divideRange(scannerOf({ kv, placement, snapshot }, shard), range, wanted, signal),
-    )
+    const ranges = await retry({ ...storeRetry, runtime, signal, onTransient }, async () => {
+      const scanner = scannerOf({ kv, placement, snapshot }, shard)
+      const isSmall = wanted > 1 && (await fitsIn(Math.min(maxBytes, smallRangeBytes), scanner, range, signal))
+      return divideRange(scanner, range, isSmall ? 1 : wanted, signal)
+    })
     return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))
   }
   const planShards = async (whole: KeyRange, shards: readonly (number | undefined)[], wanted: number) => {
@@ -80,14 +82,8 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
     const wanted = Math.floor(wantedRanges / nonEmpty.length)
     return wanted > 1 ? planShards(whole, nonEmpty.map(shardOf), wanted) : nonEmpty
   }
-  const planSources = async (): Promise<RangeSplit[]> => {
-    const isSmall = await retry({ ...storeRetry, runtime, signal, onTransient }, () =>
-      fitsIn(Math.min(maxBytes, smallInputBytes), scannerOf({ kv, placement, snapshot }, undefined), sources, signal),
-    )
-    return (await Promise.all(sources.map((source) => (isSmall ? plan(source, 1) : planAll(source))))).flat()
-  }
   return {
-    splits: options.earlier ?? (await planSources()),
+    splits: options.earlier ?? (await Promise.all(sources.map(planAll))).flat(),
     divide: async (range, shard) =>
       crc32(range.from) % remaindersPerDivision === 0
         ? plan(range, furtherRanges, shard)
@@ -96,14 +92,13 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
   }
 }
 
-/** Whether the keys and values of all ranges together have at most this many bytes. */
-async function fitsIn(bytes: number, kv: Scanner, ranges: readonly KeyRange[], signal: AbortSignal): Promise<boolean> {
+/** Whether the keys and values of a range have at most this many bytes. */
+async function fitsIn(bytes: number, kv: Scanner, { from, to }: KeyRange, signal: AbortSignal): Promise<boolean> {
   let remaining = bytes
-  for (const { from, to } of ranges)
-    for await (const { key, value } of kv.scan({ gte: from.length === 0 ? undefined : from, lt: to, signal })) {
-      remaining -= key.length + value.length
-      if (remaining < 0) return false
-    }
+  for await (const { key, value } of kv.scan({ gte: from.length === 0 ? undefined : from, lt: to, signal })) {
+    remaining -= key.length + value.length
+    if (remaining < 0) return false
+  }
   return true
 }
 

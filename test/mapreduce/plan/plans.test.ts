@@ -296,11 +296,17 @@ describe('splits of keys', () => {
             await planKeys(kv, [sourceOf({ prefix: 'doc/' })], { ...options({ splitBytes }), runtime: systemRuntime }),
           )
           expect(found.keys, `seed ${seed}`).to.deep.equal([...keys].sort())
-          if (what === 'paths' && splitBytes === 1_000_000) expect(found.tasks).to.be.within(8, 60)
+          if (what === 'paths' && splitBytes === 1_000_000) expect(found.tasks).to.equal(1)
         }
       }
     })
   }
+
+  it('are between 8 and 60 for a range that is not small', async () => {
+    const kv = await makeKv(Array.from({ length: 2000 }, (_, at) => `doc/${at % 7}/${at}/${'x'.repeat(300)}`))
+    const settings = { ...options({ splitBytes: 8_000_000 }), runtime: systemRuntime }
+    expect((await planKeys(kv, [sourceOf({ prefix: 'doc/' })], settings)).splits.length).to.be.within(8, 60)
+  })
 
   it('can cover the whole store', async () => {
     const kv = await makeKv(['a', 'b\xff', '\xff\xff', '\x00'])

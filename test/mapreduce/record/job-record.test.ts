@@ -11,6 +11,7 @@ import { openOutput, toFolder } from '../../../src/mapreduce/index.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { KvSink } from '../../../src/mapreduce/output/kv-sink.js'
 import { successText } from '../../../src/mapreduce/output/output-directory.js'
+import { countsOf, withCounts } from '../../../src/mapreduce/plan/reduce-tasks.js'
 import { type JournalEntry, specMessage } from '../../../src/mapreduce/protocol/record-messages.js'
 import { JobMovedError, JobRecord, type RecordOptions, readRecord } from '../../../src/mapreduce/record/job-record.js'
 import { jobOf, specOf } from '../../../src/mapreduce/record/job-spec.js'
@@ -55,7 +56,8 @@ describe('the record of a job', () => {
     const input = { kind: 'kv', prefix: Buffer.from('in/') } as const
     const given = { reducers: 3, splitBytes: 4, maxAttempts: 5, skipBadRecords: 6, backupAfterMs: 7, compress: true }
     const job = checkJob({ job: 'test', input, output: { kind: 'array', maxBytes: 8 }, ...given } as JobOptions)
-    expect(jobOf(specMessage.decode(specMessage.encode(specOf(job))))).to.deep.equal(job)
+    const recorded = jobOf(specMessage.decode(specMessage.encode(specOf(job))))
+    expect(withCounts(recorded, countsOf(job))).to.deep.equal(job)
   })
 
   it('can be released while a flush is queued behind a write in flight', async () => {
