@@ -58,30 +58,36 @@ export function isPlain(head: Uint8Array): boolean {
 function transcoder(encoding: string): (chunk?: Uint8Array) => Buffer {
   const decoder = new TextDecoder(encoding, { fatal: true })
   // In little-endian UTF-16, a line ends one byte after its 0x0a.
-  const lag = decoder.encoding === 'utf-16le' ? 1 : 0
+  const afterLine = (bytes: Uint8Array, from: number): number =>
+    (bytes.indexOf(10, from) + 1 || bytes.length) + Number(decoder.encoding === 'utf-16le')
   let line = 1
-  return (chunk) => {
-    let text = ''
+  const decode = (bytes: Uint8Array | undefined, by = decoder): string => {
+    let text: string
     try {
-      if (chunk === undefined) return Buffer.from(decoder.decode())
-      // The decoder does not say where it has failed, so it gets one line at a time.
-      for (let start = 0, end = lag; start < chunk.length; start = end, end = afterLineFeed(chunk, end - lag) + lag) {
-        const part = decoder.decode(chunk.subarray(start, end), { stream: true })
-        if (part.includes('\n')) line++
-        text += part
-      }
+      text = by.decode(bytes, { stream: bytes !== undefined })
     } catch (cause) {
-      throw new InvalidArgumentError(
-        `line ${line} is not valid ${decoder.encoding}: the file is truncated or corrupt, or needs another \`encoding\``,
-        'INVALID_RECORD',
-        { cause },
-      )
+      const message = `line ${line} is not valid ${by.encoding}: the file is truncated or corrupt, or needs another \`encoding\``
+      throw new InvalidArgumentError(message, 'INVALID_RECORD', { cause })
     }
-    return Buffer.from(text)
+    for (let at = text.indexOf('\n'); at >= 0; at = text.indexOf('\n', at + 1)) line++
+    return text
+  }
+  return (chunk) => {
+    if (chunk === undefined) return Buffer.from(decode(undefined))
+    // The first byte may complete a line ending of the previous chunk, and the first line a character.
+    const rest = afterLine(chunk, 0)
+    const first = decode(chunk.subarray(0, 1)) + decode(chunk.subarray(1, rest))
+    try {
+      return Buffer.from(first + decode(chunk.subarray(rest)))
+    } catch (error) {
+      // A decoder does not say where it has failed, so the lines are decoded again one by one.
+      const again = new TextDecoder(encoding, { fatal: true })
+      for (let at = rest; at < chunk.length; at = afterLine(chunk, at))
+        decode(chunk.subarray(at, afterLine(chunk, at)), again)
+      throw error
+    }
   }
 }
-
-const afterLineFeed = (bytes: Uint8Array, from: number): number => bytes.indexOf(10, from) + 1 || bytes.length
 
 /** Converts a whole file to UTF-8. `start` is the offset in the file at which the text begins. */
 export function toUtf8(file: Buffer): { readonly text: Buffer; readonly start: number } {
