@@ -9,5 +9,5 @@ export default defineJob({
   unordered: true,
   map: ({ key: [user], value: order }, { emit }) => emit(user, order.total),
   combine: (left: number, right: number) => left + right,
-  reduce: (_user: string, totals: Iterable<number>) => [...totals].reduce((sum, total) => sum + total),
+  reduce: (_user: string, totals: number[]) => totals.reduce((sum, total) => sum + total),
 })

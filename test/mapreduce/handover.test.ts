@@ -78,6 +78,29 @@ describe('job handover', () => {
     expect(output.pairs.map(([line]) => line).join() === lines.join()).to.equal(true)
   })
 
+  it('the input chooses the number of reduce tasks of a job that is handed over, and taken over', async () => {
+    await client.kv.put('doc/2', 'c')
+    const job = gated(client, {
+      reducers: undefined,
+      splitBytes: 1,
+      params: { folder: cluster.directory, gates: ['reduce-0'] },
+    })
+    await until(async () => (await client.runner.jobs())[0]?.progress?.phase === 'reduce')
+    expect((await client.runner.jobs())[0]!.progress).to.include({ total: 2 })
+    await add('next')
+    await member.runner.close()
+    await writeFile(join(cluster.directory, 'gate-reduce-0'), '')
+    const { stats, output } = await job.result()
+    expect(stats.reducers).to.equal(2)
+    expect(output)
+      .to.have.property('pairs')
+      .with.deep.members([
+        ['a', 2],
+        ['b', 1],
+        ['c', 1],
+      ])
+  })
+
   it('a client gets an error if the store refuses its result', async () => {
     member.kv.put = () => Promise.reject(new InvalidArgumentError('too large', 'VALUE_TOO_LARGE'))
     await open()

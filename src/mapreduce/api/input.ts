@@ -127,7 +127,7 @@ export interface FromJobOptions<Name extends string = JobName> {
   readonly input: JobInput
   /** Plain data that is passed to that job's functions as `context.params`. Default: undefined. */
   readonly params?: ParamsOf<Name> | undefined
-  /** The number of parts of that job's output. Each part is one task. Default: 8. */
+  /** The number of parts of that job's output. Each part is one task. Default: as for `mapReduce`. */
   readonly reducers?: number | undefined
 }
 

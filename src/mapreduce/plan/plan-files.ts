@@ -71,8 +71,6 @@ export async function planFiles(
     if (file !== undefined && file.size > size) files[index] = { ...file, size, modifiedMs }
   }
   const fingerprint = await fingerprintOf(files)
-  const isText = options.records === 'lines' || options.records === 'whole'
-  const digest = isText ? fingerprint.digest : digestOfRecords(fingerprint.digest)
   const groups = new PieceGroups<Piece>(files.length, options)
   const slice = new TimeSlice()
   for (const found of files) {
@@ -82,15 +80,7 @@ export async function planFiles(
     options.signal.throwIfAborted()
   }
   const splits = groups.all.map((pieces) => new FilesSplit(pieces))
-  return { splits, source: { ...fingerprint, digest }, divide: async () => [], close: async () => {} }
-}
-
-/**
- * The digest of a plan of CSV, JSON or Parquet. The second hash tells it from a stored plan of protocol version 1, which
- * divided the same files at other positions.
- */
-export function digestOfRecords(fingerprint: Uint8Array): Buffer {
-  return createHash('sha256').update(fingerprint).digest()
+  return { splits, source: fingerprint, divide: async () => [], close: async () => {} }
 }
 
 /** Groups consecutive pieces. Each group is one split. */

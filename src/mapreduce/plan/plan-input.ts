@@ -6,12 +6,11 @@
  * 2. The splits of the later jobs in a chain follow those of the input.
  */
 
-import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { jobChangedCode } from '../api/errors.js'
+import { InvalidArgumentError } from '../../base/errors.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { sourcesOf } from '../api/store-input.js'
-import { digestOfRecords, type FileOptions, planFiles } from './plan-files.js'
+import { type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
@@ -81,9 +80,6 @@ async function requireSameFiles(plan: InputPlan, earlier: EarlierPlan | undefine
   if (digest === undefined || (plan.source !== undefined && Buffer.compare(digest, plan.source.digest) === 0))
     return plan
   await plan.close()
-  // The files are the same, but the finished tasks have read other pieces of them. This error starts the job over.
-  if (plan.source !== undefined && digestOfRecords(digest).equals(plan.source.digest))
-    throw new UnavailableError('An earlier release had divided its input by other rules', jobChangedCode)
   throw new InvalidArgumentError(
     'The input files have changed, or are different on the node that took over the job',
     'INPUT_CHANGED',

@@ -65,7 +65,8 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
   const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
     const ranges = await retry({ ...storeRetry, runtime, signal, onTransient }, async () => {
       const scanner = scannerOf({ kv, placement, snapshot }, shard)
-      const isSmall = wanted > 1 && (await fitsIn(Math.min(maxBytes, smallRangeBytes), scanner, range, signal))
+      // Measuring a shard would bring its data across the network, which planning by shard is meant to avoid.
+      const isSmall = shard === undefined && (await fitsIn(Math.min(maxBytes, smallRangeBytes), scanner, range, signal))
       return divideRange(scanner, range, isSmall ? 1 : wanted, signal)
     })
     return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))

@@ -15,7 +15,7 @@ import { type Fixture, failureOf, useFixture } from './fixture.js'
 
 const exemptions = {
   'the application implements it, or only the package calls it':
-    /^(Runtime|Database\w*|Logger|Transport|ValueCodec|MessengerFace|Placement|StatusSource|\w+Options|TransportFixture|ModelLease|Job|JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new (Node|TcpCounters)$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
+    /^(Runtime|Database\w*|Logger|Transport|ValueCodec|MessengerFace|Placement|StatusSource|\w+Options|TransportFixture|ModelLease|Job|(Streaming)?JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new (Node|TcpCounters)$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
   'it is an error, or inspects one': /^new \w+Error$|^(messageOf|isError|storageFailure)$/,
   "it is EventEmitter's": /^(Locks|Quorate)\.(on|once|off)$/,
   'it only reads a clock or a random number': /^MemoryStore\.now$|^SeededRandom\.(uint32|next)$/,

@@ -1,103 +1,104 @@
-/** Tests that a job which a real build of the last release began keeps its plan, or starts over. */
+/** Tests that the tasks of one run never come from both this build and a real build of the last release. */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { mkdir, readFile, realpath, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import type { RecordKind } from '../../../src/mapreduce/api/data-formats.js'
-import { fromFiles, type JobRunner, toArray } from '../../../src/mapreduce/index.js'
-import { planFiles } from '../../../src/mapreduce/plan/plan-files.js'
-import type { HeldSplit, InputPlan } from '../../../src/mapreduce/plan/splits.js'
+import { fromFiles, type JobInput, type JobRunner, toArray } from '../../../src/mapreduce/index.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { start } from '../../command/support.js'
 import { endOf } from '../../support/child.js'
+import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { lastRelease, type ReleasedBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { clusterId, fastTiming, RunnerCluster } from '../support/cluster.js'
-import { readFile as readRecords } from '../support/read-file.js'
 import { writeTownsJob } from '../support/towns-job.js'
 
 const rows = Array.from({ length: 300 }, (_, id) => ({ id, town: `town ${id % 3}` }))
 const csv = `# exported\nid,town\n${rows.map(({ id, town }) => `${id},"${town}"\n`).join('')}`
-const bytesOf = ({ splits }: InputPlan) =>
-  Promise.all((splits as HeldSplit[]).map(async (split) => Buffer.from(await split.read(0, split.length)).toString()))
 
-describe('a job that the last release began', () => {
+type Nodes = Record<'old' | 'current', JobRunner>
+
+describe('a job beside the last release', () => {
   let old: ReleasedBuild
   before(async function () {
     this.timeout(120_000)
     old = await releasedBuild(this, releaseCommits[lastRelease])
   })
 
-  const files: [string, RecordKind, string][] = [
-    ['CSV', 'csv', csv],
-    ['JSON Lines', 'json-file', rows.map((row) => JSON.stringify(row)).join('\n')],
-    ['a JSON array', 'json-file', JSON.stringify(rows, null, 2)],
-  ]
-  for (const [name, records, content] of files) {
-    it(`keeps its plan of ${name}`, () =>
-      withTempDirectory(async (directory) => {
-        const path = join(directory, 'input')
-        await writeFile(path, content)
-        const options = { splitBytes: 500, maxTasks: 1000, records, signal: new AbortController().signal }
-        const released = await old.load<{ planFiles: typeof planFiles }>('mapreduce/plan/plan-files.js')
-        const earlier = await released.planFiles([path], undefined, options, { directory })
-        const current = await planFiles([path], undefined, options, { directory })
-        expect(current.splits.length).to.be.greaterThan(1)
-        expect(await bytesOf(current)).to.deep.equal(await bytesOf(earlier))
-        expect(current.source!.digest).to.deep.equal(earlier.source!.digest)
-      }))
-  }
+  const counts = [0, 1, 2].map((town) => [`town ${town}`, 100])
 
-  it('starts over if its input was divided by the rules of protocol version 1', async () => {
-    const cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs }) })
+  /** Runs a test with a node of each build. Only the members are peers, and so run tasks. */
+  async function withNodes(
+    members: () => string[],
+    test: (nodes: Nodes & { input: JobInput; closeOld(): Promise<void> }) => Promise<void>,
+  ) {
+    const nodes = {} as Nodes
+    const peers = () => members().map((id) => ({ id, address: id }))
+    const cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs, peers }) })
     const jobs = await writeTownsJob(cluster.directory)
-    const [nodeId, runtime, path] = ['node-0', systemRuntime, join(cluster.directory, 'towns.csv')]
+    const [nodeId, runtime, path] = ['old', systemRuntime, join(cluster.directory, 'towns.csv')]
     const messenger = new Messenger({ transport: cluster.network.transport(nodeId), runtime, clusterId, nodeId })
+    await Promise.all([writeFile(path, csv), messenger.open()])
+    const released = await old.load<{ JobRunner: typeof JobRunner }>('mapreduce/index.js')
+    const kv = new ModelKV({ runtime, store: cluster.store })
+    const temporaryFolder = join(cluster.directory, 'old')
+    nodes.old = new released.JobRunner({
+      messenger,
+      kv,
+      nodeId,
+      jobs,
+      workers: 1,
+      temporaryFolder,
+      timing: fastTiming,
+      peers,
+    })
+    nodes.current = (await cluster.add('current')).runner
+    const closeOld = () => nodes.old.close().then(() => messenger.close())
     try {
-      await Promise.all([writeFile(path, csv), messenger.open()])
-      const released = await old.load<{ JobRunner: typeof JobRunner }>('mapreduce/index.js')
-      const placement = { shards: 1, protocolVersion: async () => 1, isScattered: () => false, holdersOf: () => [] }
-      const runner = new released.JobRunner({
-        messenger,
-        kv: new ModelKV({ runtime, store: cluster.store }),
-        nodeId,
-        jobs,
-        workers: 1,
-        temporaryFolder: join(cluster.directory, 'temporary-0'),
-        timing: fastTiming,
-        peers: () => [{ id: nodeId, address: messenger.address }],
-        placement: placement as never,
-      })
-      const job = runner.run({
-        job: 'towns',
-        input: fromFiles(path),
-        output: toArray(),
-        splitBytes: 100,
-        detached: true,
-      })
-      job.result().catch(() => {})
-      for await (const event of job) if (event.type === 'progress' && event.done >= 5) break
-      await runner.close()
-      await messenger.close()
-
-      const { output, warnings } = await (await cluster.add()).runner.job(job.jobId).result()
-      expect(output)
-        .to.have.property('pairs')
-        .with.deep.members([0, 1, 2].map((town) => [`town ${town}`, 100]))
-      expect(warnings).to.include('The job started over. An earlier release had divided its input by other rules')
+      await kv.put('in/towns.csv', csv)
+      await test({ ...nodes, input: fromFiles(path), closeOld })
     } finally {
-      await messenger.close()
+      await closeOld()
       await cluster.close()
     }
+  }
+
+  it('starts over when a node of this build takes it over', () => {
+    let members = ['old']
+    return withNodes(
+      () => members,
+      async ({ old, current, input, closeOld }) => {
+        const job = old.run({ job: 'towns', input, output: toArray(), splitBytes: 100, detached: true })
+        for await (const event of job) if (event.type === 'progress' && event.done >= 5) break
+        await closeOld()
+        members = ['current']
+        const { output, warnings, stats } = await current.job(job.jobId).result()
+        expect(output).to.have.property('pairs').with.deep.members(counts)
+        expect(warnings).to.deep.equal(['The job started over. No node has the version of the job with which it began'])
+        expect(stats.attempts).to.equal(stats.maps + stats.reducers)
+      },
+    )
   })
 
-  it('fails a task that gets a piece of protocol version 1, even if it may skip bad records', async () => {
-    const error = await readRecords('\x1esep=,\nid,town\n1,Oslo\n', 'csv', { skips: true }).catch((error) => error)
-    expect(error.message).to.include('divided by the rules of 0.1.0')
-  })
+  for (const [client, member, code] of [
+    ['old', 'current', 'INVALID_JOB'],
+    ['current', 'old', 'WRONG_PROTOCOL'],
+  ] as const)
+    it(`is handed over by the ${client} client to the ${member} member, which runs no tasks for that client`, () =>
+      withNodes(
+        () => [member],
+        async (nodes) => {
+          const run = (input: JobInput) => nodes[client].run({ job: 'towns', input, output: toArray() }).result()
+          expect((await run({ kind: 'kv', prefix: 'in/' })).output.pairs).to.have.deep.members(counts)
+          expect(await failureOf(run(nodes.input)))
+            .to.include({ code })
+            .and.have.property('message')
+            .that.includes('upgrade')
+        },
+      ))
 
   it('is resumed by the same command with a built-in job, and by no other', () =>
     withTempDirectory(async (temporary) => {

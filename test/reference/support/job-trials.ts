@@ -123,7 +123,7 @@ export const jobTrials: Trials = {
       map: (_: unknown, { emit, params }: Options) => emit(params === 'bytes' ? Buffer.of(1) : 'key', 1),
       reduce: () => 1,
     },
-    { fields: () => ['a'], combine: () => 1, sortValues: () => 1, partition: () => 0 },
+    { fields: () => ['a'], combine: () => 1, sortValues: () => 1, partition: () => 0, streamValues: true },
   ),
   defineJoin: defining(
     'defineJoin',
