@@ -3,7 +3,7 @@
  * planner can therefore find row boundaries with the same code that tasks read the rows with.
  *
  * Invariants:
- * 1. A row ends with \n, \r\n or \r outside of quotes.
+ * 1. A row ends with \n, \r\n, \r\r\n or \r outside of quotes.
  * 2. A quote is special only at the start of a cell. Whitespace around a cell is not part of it, unless it is quoted.
  * 3. Parsing never fails. A row with invalid quotes has a `fault`, and its cell keeps the quotes as text.
  */
@@ -104,6 +104,8 @@ export class RowParser {
       at = startsWithQuote ? this.#parseQuoted(at) : this.#parseUnquoted(at, at, 0)
       if (at >= length || classes[bytes[at]!] !== separatorMark) break
     }
+    // A program that writes \r\n through a text stream of Windows gets \r\r\n, which is not an empty row.
+    if (at + 2 < length && bytes[at] === 13 && bytes[at + 1] === 13 && bytes[at + 2] === 10) at++
     const isCrLf = at + 1 < length && bytes[at] === 13 && bytes[at + 1] === 10
     this.end = Math.min(isCrLf ? at + 2 : at + 1, length)
     return this

@@ -53,7 +53,8 @@ export type CsvReadOptions = ReadOptions & {
 export const faultMessages = {
   unclosed: "a quote is not closed: if quotes are text in this file, set `quote: ''`",
   stray: "a quote is not closed at the end of its cell: if quotes are text in this file, set `quote: ''`",
-  escaped: "a quote has a backslash before it: if backslashes escape quotes in this file, set `escape: '\\\\'`",
+  escaped:
+    "a quote has a backslash before it: if backslashes escape quotes in this file, set `escape: '\\\\'`, or `escape: 'mysql'` for a file from MySQL",
 } as const
 
 const commentMessage =
@@ -156,7 +157,7 @@ class RowValues {
   #names: readonly string[]
   /** The indexes of the columns that the job reads. */
   readonly #columns: readonly number[]
-  /** The names of the file's header in lower case, as a list and a set, and the hashes of the cells that may start a header. */
+  /** The names of the file's header in lower case, in two forms, and the hashes of cells that may start a header. */
   readonly #header: readonly string[]
   readonly #headerNames: ReadonlySet<string>
   readonly #headerHashes = new Uint8Array(2 ** 11)

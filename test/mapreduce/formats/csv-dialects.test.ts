@@ -327,6 +327,7 @@ describe('CSV as other programs write it', () => {
     ['quotes that may swallow a row', 'a\tb\nx\t"one\ny\ttwo"\n', /^file:2: .*lines that look like rows.*`quote: ''`/],
     ['the escapes of PostgreSQL', 'id\tx\n1\t\\N\n2\ta\\tb\n', /^file:3: .*`escape: 'mysql'`/],
     ['the escapes of MySQL among commas', 'id,x\n1,\\N\n2,C:\\\\x\n', /^file:3: .*`escape: 'mysql'`/],
+    ['the quotes of MySQL around a line break', 'id,x\n1,"say \\"hi\\"\\\nnow"\n', /^file:2: .*`escape: /],
     ['a comment between the rows', 'a,b\n1,2\n#done\n', /^file:3: .*`comment: '#'`/],
     ['a comment as wide as a row', 'a,b\n1,2\n# x, y\n', /^file:3: .*`comment: '#'`/],
     ['a comment with a quote', 'a,b\n1,2\n# x, "y\n', /^file:3: .*`comment: '#'`/],

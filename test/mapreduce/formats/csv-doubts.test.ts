@@ -18,6 +18,7 @@ describe('CSV with an unusual header or row', () => {
     ['a blank line in two columns', 'a,b\n1,2\n\n3,4\n\n', 2],
     ['a row with one cell that is not empty', 'a,b\n1,2\n\n3,4\n5,\n', 3],
     ['a word in place of the first number', 'land,n\nFR,none\nDE,1\nNO,2\n', 3],
+    ['two carriage returns in each line ending', 'a,b\r\r\n1,2\r\r\n3,\r\r\n', 2],
     ['years as names', 'land,2024,2025\nFR,1500,2500\n', 1],
     ['numbers as names, which the job confirms in another case', 'Country,5,2\nFR,3,4\n', 1, byCountry],
     ['settings above a header that the job confirms', settings + sales, 2, byCountry],

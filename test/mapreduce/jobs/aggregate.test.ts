@@ -78,7 +78,7 @@ describe('the built-in jobs over columns', () => {
       ['Total,,1', /:30007: .*a total/],
       ['\nnote,,', /:30008: .*a note/],
     ] as const)
-      expect(await aggregate(`${text}\n${footer}`, { by: 'name', count: true }).catch(String)).to.match(error)
+      expect(await aggregate(`${text}\n${footer}\n`, { by: 'name', count: true }).catch(String)).to.match(error)
   })
 
   it('aggregate takes the NULL of MySQL for a null', async () => {
