@@ -20,6 +20,18 @@ export const exampleExceptions: readonly ExampleException[] = [
     upgradeStep: 'start it without the seeds of other nodes',
   },
   {
+    file: 'docs/jobs/filters.md',
+    replace: "--columns id,city' sales.csv",
+    with: "--columns id,city --separator ,' sales.csv",
+    upgradeStep: 'no longer guesses the layout of standard input',
+  },
+  {
+    file: 'docs/jobs/job-input.md',
+    replace: '  exactNumbers: true,\n',
+    with: '',
+    upgradeStep: 'Remove `exactNumbers`',
+  },
+  {
     // The examples find the data of another store in this archive.
     file: 'src/node/options.ts',
     replace: "archive: { to: './archive' }",
