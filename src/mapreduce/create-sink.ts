@@ -37,8 +37,7 @@ export function createSink(context: SinkContext, keys: 'text' | 'bytes'): Sink {
     case 'kv': {
       const lock = { ...context, prefix: output.prefix, generation: jobId, job, timing: context.timing.claim }
       const isContinued = record !== undefined && record.journal.length > 0
-      const hasStartedOver = record?.history.restarts !== undefined
-      return new KvSink(output, { lock, directory, jobId, keys, isContinued, hasStartedOver })
+      return new KvSink(output, { lock, directory, jobId, keys, isContinued })
     }
     case 'view': {
       const loadView = async () => {

@@ -158,7 +158,6 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     stats.checkFindings(jobId)
     const output = await sink.commit(signal)
     committed = true
-    stats.addWarningsOf(plan)
     stats.addWarningsOf(sink)
     return progress.result(output, maps, reducers)
   } finally {

@@ -36,6 +36,34 @@ describe('a member of this build beside one of the last release', () => {
     await rm(directory, { recursive: true, force: true })
   })
 
+  it('reads the output of the last release at a prefix, which refuses the blocks of this build', async () => {
+    const [current, last] = [members[0]!, members[1]!]
+    const job = { job: 'word-count', engine: 'inline' } as const
+    const write = ({ build, node }: typeof last, words: string[]) => {
+      const output = build.toKv({ prefix: 'words/', overwrite: true, ...(words.length === 0 && { allowEmpty: true }) })
+      return node.mapReduce({ ...job, input: build.fromItems(words), output }).result()
+    }
+    const read = ({ build, node }: typeof last) =>
+      node
+        .mapReduce({ ...job, job: 'sort', input: build.fromKv({ prefix: 'words/' }), output: build.toArray() })
+        .result()
+    await write(last, ['a b b'])
+    const opened = await last.build.openOutput(last.node.kv, 'words/')
+    expect(await (await current.build.openOutput(current.node.kv, 'words/')).get('b')).to.equal(2)
+    expect((await read(current)).output).to.deep.equal((await read(last)).output)
+
+    for (const words of [['a b b c'], []]) {
+      await write(current, words)
+      for (const call of [
+        () => opened.get('b'),
+        () => last.build.openOutput(last.node.kv, 'words/'),
+        () => write(last, ['d']),
+      ])
+        expect(await failureOf(call())).to.include({ code: 'MALFORMED' })
+      expect(await failureOf(read(last))).to.match(/upgrade quorate/)
+    }
+  })
+
   for (const [at, role] of ['this build', 'the last release'].entries()) {
     const pair = () => [members[at]!, members[1 - at]!] as const
 

@@ -125,7 +125,8 @@ describe('job handover', () => {
 
   it('a job can be cancelled before its record is stored', async () => {
     member.kv.txn = () => Promise.reject(new UnavailableError('away'))
-    const job = gated(client)
+    // The tasks of a job that reads a snapshot wait for its record.
+    const job = gated(client, { input: fromKv({ prefix: 'doc/', snapshot: false }) })
     await begun()
     await job.cancel()
     expect(member.runner.running()).to.deep.equal([])

@@ -131,7 +131,7 @@ export class StatsCollector {
     for (const warning of warnings) addWarning(this.warnings, warning)
   }
 
-  /** Adds the warnings of the job's plan or sink. Unlike those of tasks, they are few, so none is dropped. */
+  /** Adds the warnings of the job's sink. Unlike those of tasks, they are few, so none is dropped. */
   addWarningsOf(source: { readonly warnings?: readonly string[] } | undefined): void {
     this.warnings.push(...(source?.warnings ?? []))
   }

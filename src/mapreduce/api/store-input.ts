@@ -22,7 +22,10 @@ import { type AnyView, type KeyOfView, signatureOf } from './views.js'
 
 /** The option that all forms of `fromKv` have. */
 export interface InputSnapshotOptions {
-  /** Reads the whole input at one point in time. Default: true if the input has a view, and otherwise false. */
+  /**
+   * Reads the whole input at one point in time. With false, a task may see either value of a key that is written while
+   * the job runs. Default: true.
+   */
   readonly snapshot?: boolean | undefined
 }
 
@@ -54,8 +57,8 @@ export function fromKv<Source extends AnyView>(
  */
 export function fromKv(inputs: Readonly<Record<string, AnyView | JobInput>>, options?: InputSnapshotOptions): JobInput
 /**
- * Reads a range of the store without decoding it. Each key and its value is one record. Without `snapshot`, the job may
- * see either value of a key that is written while it runs.
+ * Reads a range of the store at one point in time, without decoding it. Each key and its value is one record. If the
+ * prefix is that of an output of `toKv({ prefix })`, each pair of that output is one.
  *
  * @throws InvalidArgumentError if there is neither a prefix nor a bound.
  * @example
@@ -89,7 +92,7 @@ function fromRange(options: FromKvOptions): JobInput {
   const hasBounds = Object.values(bounds).some((bound) => bound !== undefined)
   if (prefix === undefined && !hasBounds)
     throw new InvalidArgumentError('fromKv needs a view, or a range with a `prefix` or a bound')
-  if (prefix !== undefined && !hasBounds && !snapshot) return { kind: 'kv', prefix }
+  if (prefix !== undefined && !hasBounds && snapshot === undefined) return { kind: 'kv', prefix }
   return { kind: 'ranges', sources: [sourceOf({ ...bounds, prefix: prefix ?? '' })], snapshot }
 }
 
@@ -110,7 +113,7 @@ function namedSource(name: string, given: unknown, snapshot: boolean | undefined
   const [source, further] = isStoreInput(input) ? sourcesOf(input) : []
   if (source === undefined || further !== undefined)
     throw new InvalidArgumentError(`Expected \`${name}\` to be a view, or one range of fromKv, got ${describe(given)}`)
-  if (input.kind === 'ranges' && input.snapshot !== undefined && input.snapshot !== snapshot)
+  if (input.kind === 'ranges' && input.snapshot !== undefined && input.snapshot !== (snapshot ?? true))
     throw new InvalidArgumentError('`snapshot` applies to the whole input: pass it to the outer fromKv')
   return { ...source, name }
 }
@@ -144,11 +147,22 @@ export function sourcesOf(input: JobInput): readonly KeySource[] {
   return input.kind === 'ranges' ? input.sources : input.kind === 'kv' ? [sourceOf({ prefix: input.prefix })] : []
 }
 
+/** Returns the prefix of an input that reads all keys with one prefix, and without a view. */
+export function wholePrefixOf(input: JobInput): Uint8Array | undefined {
+  const [source] = sourcesOf(input)
+  if (source === undefined || source.name !== undefined || source.view !== undefined) return undefined
+  const { from, to } = sourceOf({ prefix: source.prefix })
+  const isWhole =
+    Buffer.compare(from, source.from) === 0 &&
+    (to && source.to ? Buffer.compare(to, source.to) === 0 : to === source.to)
+  return isWhole ? source.prefix : undefined
+}
+
 /** Whether some key lies in all of the ranges. */
 export function overlap(...ranges: readonly Pick<KeySource, 'from' | 'to'>[]): boolean {
   return ranges.every(({ from }) => ranges.every(({ to }) => to === undefined || Buffer.compare(from, to) < 0))
 }
 
 export function readsSnapshot(input: JobInput): boolean {
-  return input.kind === 'ranges' && (input.snapshot ?? input.sources.some(({ view }) => view !== undefined))
+  return input.kind === 'kv' || (input.kind === 'ranges' && input.snapshot !== false)
 }

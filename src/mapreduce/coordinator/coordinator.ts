@@ -191,7 +191,6 @@ export class Coordinator {
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()
     const output = await sink.commit(this.#stopped.signal)
-    this.#progress.stats.addWarningsOf(planned.plan)
     this.#progress.stats.addWarningsOf(sink)
     this.#sink = undefined
     return this.#progress.result(output, planned.table.maps.length, planned.job.reducers)

@@ -1,29 +1,41 @@
 /**
- * KvSink writes the output to the store. The pairs are written under a generation that no reader uses yet, and one
- * conditional write makes them visible (output-lock.ts).
+ * KvSink writes the output to the store. It sorts the pairs on disk, and writes them as blocks (blocks.ts) under a
+ * generation that no reader uses yet. One conditional write then makes them visible (output-lock.ts).
  *
  * Invariants:
- * 1. Data is written only while a lock is held, and only from complete, verified parts.
- * 2. The number of writes in flight is limited, and two writes of the same key are never concurrent.
+ * 1. Blocks are written only while a lock is held, and only when all parts are complete and no key occurs twice.
+ * 2. The parts stay on the coordinator's disk until then, so a coordinator that takes over collects them again.
  * 3. The previous generation is removed only after the new one is visible.
  */
-import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
+import { mkdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import PQueue from 'p-queue'
-import { toBytes, toLatin1 } from '../../base/bytes.js'
-import { messageOf, OutcomeUnknownError } from '../../base/errors.js'
+import { toBytes } from '../../base/bytes.js'
+import { InvalidArgumentError, messageOf, OutcomeUnknownError } from '../../base/errors.js'
+import { printableKey } from '../../base/printable.js'
 import { isTransient, retry } from '../../base/retry.js'
+import { chunksOf, forEachChunk } from '../../kv/views/chunks.js'
 import { JobFailedError } from '../api/errors.js'
 import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
 import { storeRetry } from '../util/store-retry.js'
-import { checkForeignKeys, deleteGeneration, deletePairs, generationPrefix, sweepGenerations } from './generations.js'
+import { blockBytes, encodeBlock, maxPairBytes } from './blocks.js'
+import {
+  blockPrefix,
+  checkForeignKeys,
+  deleteAbandonedBlocks,
+  deleteGeneration,
+  sweepGenerations,
+} from './generations.js'
 import { readManifest } from './manifest.js'
 import { OutputLock, type OutputLockOptions } from './output-lock.js'
-import { type Pair, readPairBatches } from './pair-file.js'
+import { readPairBatches } from './pair-file.js'
+import { batchesOf, PairSorter, type SortedPair } from './pair-sorter.js'
+import { guardOf } from './release-guard.js'
 import type { Sink } from './sink.js'
 
-const pairsPerRound = 1024
-const maxRoundsInFlight = 2
+type Pair = SortedPair<Uint8Array>
+
+/** Puts that start in one tick share their requests and log entries. */
+const blocksPerRound = 8
 const revokeTimeoutMs = 10_000
 const markerName = 'output-prefix'
 
@@ -39,12 +51,10 @@ export class KvSink implements Sink {
   readonly #directory: string
   readonly #keys: 'text' | 'bytes'
   readonly #jobId: string
-  readonly #writes = new PQueue({ concurrency: maxRoundsInFlight })
+  readonly #paths: string[] = []
   readonly #isContinued: boolean
-  readonly #hasStartedOver: boolean
   #lock: OutputLock | undefined
   committed: KvResult | undefined
-  warnings: readonly string[] = []
   #pairs = 0
   #bytes = 0
 
@@ -57,7 +67,6 @@ export class KvSink implements Sink {
       keys: 'text' | 'bytes'
       /** Whether an earlier coordinator of the job has already locked the prefix. */
       isContinued?: boolean
-      hasStartedOver?: boolean
     },
   ) {
     this.#output = output
@@ -66,21 +75,16 @@ export class KvSink implements Sink {
     this.#jobId = options.jobId
     this.#keys = options.keys
     this.#isContinued = options.isContinued ?? false
-    this.#hasStartedOver = options.hasStartedOver ?? false
   }
 
   async prepare(signal: AbortSignal): Promise<string> {
     const { kv, prefix, runtime } = this.#lockOptions
-    if (!this.#isContinued)
-      this.warnings = await retry({ ...storeRetry, runtime, signal }, () => checkForeignKeys(kv, prefix, signal))
+    if (!this.#isContinued) await retry({ ...storeRetry, runtime, signal }, () => checkForeignKeys(kv, prefix, signal))
     else if (await this.#findCommitted(signal)) return ''
     // The prefix is recorded first, so that the keys can be found even if all nodes crash.
     await mkdir(this.#directory, { recursive: true })
     await writeFile(join(this.#directory, markerName), toBytes(prefix))
     this.#lock = await OutputLock.take(this.#lockOptions, this.#output.overwrite, signal)
-    // A coordinator may have died while it discarded these pairs in order to start over.
-    if (this.#hasStartedOver && !this.#isContinued)
-      await retry({ ...storeRetry, runtime, signal }, () => deletePairs(kv, prefix, this.#jobId, signal))
     await this.#sweep(signal)
     return this.#directory
   }
@@ -96,7 +100,7 @@ export class KvSink implements Sink {
       await this.#sweep(signal)
       return true
     }
-    // Another node considered the job dead and ended its lock, so its pairs have been or will be removed.
+    // Another node considered the job dead and ended its lock, so a later job may have written the prefix since.
     if (lock?.generation !== generation)
       throw new JobFailedError(
         'OUTPUT_FAILED',
@@ -108,13 +112,10 @@ export class KvSink implements Sink {
 
   #sweep(signal: AbortSignal): Promise<void> {
     const { kv, prefix, runtime } = this.#lockOptions
-    return retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, signal))
-  }
-
-  async restore(_part: number, info: PartInfo): Promise<boolean> {
-    this.#pairs += info.pairs
-    this.#bytes += info.bytes
-    return true
+    return retry({ ...storeRetry, runtime, signal }, async () => {
+      await sweepGenerations(kv, prefix, signal)
+      await deleteAbandonedBlocks(kv, prefix, signal)
+    })
   }
 
   #requireLock(): OutputLock {
@@ -124,35 +125,76 @@ export class KvSink implements Sink {
     return this.#lock
   }
 
-  async accept(_part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void> {
-    const { prefix, generation } = this.#lockOptions
-    const base = generationPrefix(prefix, generation)
-    for await (const pairs of readPairBatches(path))
-      for (let at = 0; at < pairs.length; at += pairsPerRound) {
-        // Of two values of a key, the later one counts.
-        const latest = new Map(pairs.slice(at, at + pairsPerRound).map((pair) => [toLatin1(pair.key), pair]))
-        await this.#writes.add(() => this.#putAll(base, [...latest.values()], signal))
-      }
+  async accept(_part: number, path: string, info: PartInfo): Promise<void> {
+    this.#requireLock()
+    this.#paths.push(path)
     this.#pairs += info.pairs
     this.#bytes += info.bytes
-    await rm(path)
   }
 
-  /**
-   * Puts that start in one tick share their requests and log entries. Writing the same pair twice has no visible effect,
-   * so a write with an unknown outcome is retried.
-   */
-  async #putAll(base: Uint8Array, pairs: readonly Pair[], signal: AbortSignal): Promise<void> {
+  #failure(message: string, cause?: unknown): JobFailedError {
+    return new JobFailedError('OUTPUT_FAILED', message, this.#jobId, {}, cause === undefined ? {} : { cause })
+  }
+
+  /** Sorts the parts, checks their pairs, and stores them. */
+  async #writeBlocks(signal: AbortSignal): Promise<void> {
+    const sorter = new PairSorter<Uint8Array>(this.#directory)
+    try {
+      for (const path of this.#paths)
+        for await (const pairs of readPairBatches(path)) {
+          signal.throwIfAborted()
+          for (const pair of pairs) {
+            if (sizeOf(pair) > maxPairBytes) throw this.#tooLarge(pair)
+            sorter.add(pair.key, pair.value)
+          }
+        }
+      const duplicate = await sorter.findDuplicate()
+      if (duplicate !== undefined)
+        throw this.#failure(
+          `The job has emitted the key ${printableKey(duplicate.key)} more than once, but an output in the store has one value for each key: emit distinct keys, as with a join's \`outputKey\`, or use toFolder or toArray`,
+        )
+      const rounds = chunksOf(batchesOf(sorter.entries(), blockBytes, sizeOf), blocksPerRound)
+      await forEachChunk(rounds, async (blocks) => {
+        const puts = blocks.map((pairs) => this.#putBlock(pairs, signal))
+        // No put may still be in flight when the generation is removed after a failure.
+        await Promise.allSettled(puts)
+        await Promise.all(puts)
+      })
+    } finally {
+      sorter.close()
+    }
+    for (const { key, value } of guardOf(this.#lockOptions.prefix)) await this.#put(key, value, signal)
+  }
+
+  /** Stores the pairs as one block, or as several if the store's `maxValueBytes` is too small for that. */
+  async #putBlock(pairs: readonly Pair[], signal: AbortSignal): Promise<void> {
+    const { prefix, generation } = this.#lockOptions
+    const base = blockPrefix(prefix, { generation, fence: this.#requireLock().fence, layout: 'blocks' })
+    const last = pairs.at(-1)!
+    try {
+      await this.#put(Buffer.concat([base, last.key]), encodeBlock(pairs), signal)
+    } catch (error) {
+      if (!(error instanceof InvalidArgumentError && ['VALUE_TOO_LARGE', 'KEY_TOO_LARGE'].includes(error.code)))
+        throw error
+      if (pairs.length === 1) throw this.#tooLarge(last, error)
+      await this.#putBlock(pairs.slice(0, pairs.length >> 1), signal)
+      await this.#putBlock(pairs.slice(pairs.length >> 1), signal)
+    }
+  }
+
+  #tooLarge({ key, value }: Pair, cause?: unknown): JobFailedError {
+    return this.#failure(
+      `The key ${printableKey(key)} has ${key.length} bytes and its value ${value.length}, which exceeds the store's \`maxKeyBytes\` or \`maxValueBytes\`: emit smaller pairs, or use toFolder`,
+      cause,
+    )
+  }
+
+  /** Writing the same entry twice has no visible effect, so a write with an unknown outcome is retried. */
+  async #put(key: Uint8Array, value: Uint8Array, signal: AbortSignal): Promise<void> {
     const { kv, runtime } = this.#lockOptions
-    let pending = pairs
-    await retry({ ...storeRetry, runtime, signal }, async () => {
+    await retry({ ...storeRetry, runtime, signal }, () => {
       this.#requireLock()
-      signal.throwIfAborted()
-      const results = await Promise.allSettled(
-        pending.map(({ key, value }) => kv.put(Buffer.concat([base, key]), value, { signal })),
-      )
-      pending = pending.filter((_, at) => results[at]!.status === 'rejected')
-      for (const result of results) if (result.status === 'rejected') throw result.reason
+      return kv.put(key, value, { signal })
     })
   }
 
@@ -161,11 +203,10 @@ export class KvSink implements Sink {
     const { kv, prefix, generation, runtime } = this.#lockOptions
     const previous = lock.previous?.generation
     if (this.#pairs === 0 && lock.previous?.pairs && !this.#output.allowEmpty)
-      throw new JobFailedError(
-        'OUTPUT_FAILED',
-        `The job has no output, and would replace an output that has pairs: check its input, or pass \`allowEmpty: true\` to toKv. The output is unchanged`,
-        this.#jobId,
+      throw this.#failure(
+        'The job has no output, and would replace an output that has pairs: check its input, or pass `allowEmpty: true` to toKv. The output is unchanged',
       )
+    await this.#writeBlocks(signal)
     try {
       await lock.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys }, signal)
     } catch (cause) {
@@ -179,37 +220,29 @@ export class KvSink implements Sink {
           },
         )
       })
-      if (revoked)
-        throw new JobFailedError(
-          'OUTPUT_FAILED',
-          'The output was not committed because the store was unreachable',
-          this.#jobId,
-          {},
-          { cause },
-        )
+      if (revoked) throw this.#failure('The output was not committed because the store was unreachable', cause)
     }
     // Readers of the previous generation notice the change and switch to this one. Whatever cannot be removed now is
     // swept by the next job.
-    if (previous !== undefined) {
-      const remove = () => deleteGeneration(kv, prefix, previous)
-      // A job that was cancelled during its commit still tries once.
-      const removal = signal.aborted
-        ? remove()
-        : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
-      await removal.catch(() => {})
+    const remove = async () => {
+      if (previous !== undefined) await deleteGeneration(kv, prefix, previous)
+      if (this.#isContinued) await deleteAbandonedBlocks(kv, prefix)
     }
+    // A job that was cancelled during its commit still tries once.
+    const removal = signal.aborted
+      ? remove()
+      : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
+    await removal.catch(() => {})
     return { kind: 'kv', generation, fence: lock.fence, pairs: this.#pairs }
   }
 
   async leave(): Promise<void> {
-    await this.#writes.onIdle()
     await this.#lock?.leave()
   }
 
   async abort(): Promise<string[]> {
     if (this.#lock === undefined) return []
     const { kv, prefix, generation, runtime } = this.#lockOptions
-    await this.#writes.onIdle()
     try {
       if (await this.#lock.revoke(revokeTimeoutMs))
         await retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs }, () =>
@@ -223,3 +256,5 @@ export class KvSink implements Sink {
     }
   }
 }
+
+const sizeOf = ({ key, value }: Pair): number => key.length + value.length

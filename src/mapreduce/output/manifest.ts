@@ -7,11 +7,11 @@
 import { toBytes } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
-import { choice, fields, integer, Message, optional, text } from '../util/schema.js'
+import { choice, fields, integer, Message, optional, text, trailing } from '../util/schema.js'
 
 const generationPattern = /^[0-9a-f]{32}$/
 
-const manifestMessage = new Message(
+export const manifestMessage = new Message(
   'output manifest',
   fields({
     format: integer(1, 1),
@@ -24,6 +24,8 @@ const manifestMessage = new Message(
         bytes: integer(),
         job: text(100),
         keys: choice('text', 'bytes'),
+        /** Releases up to 0.4.0 stored one key for each pair, and cannot decode a manifest with this field. */
+        layout: trailing(choice('blocks')),
       }),
     ),
     /** The output lock, which names the job that is writing the next generation. */

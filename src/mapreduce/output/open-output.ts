@@ -10,11 +10,14 @@ import { bytes, store } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSurplus, noOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
-import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
+import { rangeOf } from '../../kv/calls/ranges.js'
+import type { KeyLike, KV, ReadOptions, ScanOptions } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
 import type { JobKey } from '../api/job.js'
-import { generationPrefix } from './generations.js'
+import { decodeBlock } from './blocks.js'
+import { blockPrefix } from './generations.js'
 import { type Committed, outputReplaced, readManifest } from './manifest.js'
+import type { Pair } from './pair-file.js'
 
 /** The options of `OutputReader.scan`. They work like those of `KV.scan`, on the keys that the job emitted. */
 export interface OutputScanOptions extends ReadOptions {
@@ -32,7 +35,7 @@ export interface OutputScanOptions extends ReadOptions {
   readonly reverse?: boolean | undefined
   /** The maximum number of pairs to return. Default: no limit. */
   readonly limit?: number | undefined
-  /** The number of entries to request from each group at a time. Default: as for `KV.scan`. */
+  /** The number of blocks of pairs to request from each group at a time. Default: as for `KV.scan`. */
   readonly pageEntries?: number | undefined
 }
 
@@ -81,16 +84,16 @@ export class OutputReader<Value = unknown> {
   async get(key: JobKey, rawOptions?: ReadOptions): Promise<Value | undefined> {
     const options = checkOptions(kvShapes.read, rawOptions)
     checkArgument('key', key, bytes)
+    const wanted = toBytes(key)
     for (;;) {
-      const { generation } = this.#committed
-      const entry = await this.#kv.get(
-        Buffer.concat([generationPrefix(this.#prefix, generation), toBytes(key)]),
-        options,
-      )
-      if (entry !== undefined) return bytesToValue(entry.value) as Value
+      const committed = this.#committed
+      for await (const pairs of this.#blocks(committed, wanted, undefined, { ...options, limit: 1 })) {
+        const found = pairs.find(({ key }) => key.length === wanted.length && key.equals(wanted))
+        if (found !== undefined) return bytesToValue(found.value) as Value
+      }
       // The key either does not exist or was removed because there is a newer generation.
       const { current } = (await readManifest(this.#kv, this.#prefix, options.signal, options)).manifest
-      if (current === undefined || current.generation === generation) return undefined
+      if (current === undefined || isSameOutput(current, committed)) return undefined
       this.#committed = current
     }
   }
@@ -104,27 +107,50 @@ export class OutputReader<Value = unknown> {
    */
   async *scan(options?: OutputScanOptions): AsyncGenerator<readonly [JobKey, Value]> {
     const { prefix, gt, gte, lt, lte, ...rest } = checkOptions(kvShapes.viewScan, options)
-    const { generation, keys } = this.#committed
-    const base = generationPrefix(this.#prefix, generation)
-    const withBase = (key: KeyLike | undefined): Uint8Array | undefined =>
-      key === undefined ? undefined : Buffer.concat([base, toBytes(key)])
-    for await (const { key, value } of this.#kv.scan({
-      ...rest,
-      prefix: withBase(prefix ?? '')!,
-      gt: withBase(gt),
-      gte: withBase(gte),
-      lt: withBase(lt),
-      lte: withBase(lte),
-    })) {
-      const pairKey = key.subarray(base.length)
-      yield [keys === 'text' ? Buffer.from(pairKey).toString('utf8') : pairKey, bytesToValue(value) as Value]
+    const committed = this.#committed
+    const { gte: from, lt: end } = rangeOf({ prefix: prefix ?? '', gt, gte, lt, lte })
+    const to = end ?? undefined
+    let remaining = rest.limit ?? Number.POSITIVE_INFINITY
+    for await (const pairs of this.#blocksOfRange(committed, from, to, rest)) {
+      for (const { key, value } of rest.reverse ? pairs.reverse() : pairs) {
+        if (remaining === 0) break
+        if (Buffer.compare(key, from) < 0 || (to !== undefined && Buffer.compare(key, to) >= 0)) continue
+        remaining--
+        yield [committed.keys === 'text' ? key.toString('utf8') : new Uint8Array(key), bytesToValue(value) as Value]
+      }
+      if (remaining === 0) break
     }
     const { current } = (await readManifest(this.#kv, this.#prefix, rest.signal, rest)).manifest
-    if (current?.generation === generation) return
+    if (current !== undefined && isSameOutput(current, committed)) return
     if (current !== undefined) this.#committed = current
     throw outputReplaced()
   }
+
+  /** Yields the blocks that end within a range, and the next one, which may begin within it. */
+  async *#blocksOfRange(committed: Committed, from: Uint8Array, to: Uint8Array | undefined, options: ScanOptions) {
+    const next =
+      to === undefined ? [] : this.#blocks(committed, to, undefined, { ...options, reverse: false, limit: 1 })
+    if (options.reverse) yield* next
+    yield* this.#blocks(committed, from, to, options)
+    if (!options.reverse) yield* next
+  }
+
+  /** Yields the pairs of each block whose last key lies within a range. */
+  async *#blocks(
+    committed: Committed,
+    from: Uint8Array,
+    to: Uint8Array | undefined,
+    options: ScanOptions,
+  ): AsyncGenerator<Pair[]> {
+    const prefix = blockPrefix(this.#prefix, committed)
+    const bounds = { gte: Buffer.concat([prefix, from]), lt: to && Buffer.concat([prefix, to]) }
+    for await (const { key, value } of this.#kv.scan({ ...options, prefix, ...bounds }))
+      yield decodeBlock(key.subarray(prefix.length), value)
+  }
 }
+
+const isSameOutput = (left: Committed, right: Committed): boolean =>
+  left.generation === right.generation && left.fence === right.fence
 
 publicMethods(OutputReader.prototype, { only: ['scan'] })
 

@@ -151,7 +151,7 @@ export class OutputLock {
   async commit(summary: { pairs: number; bytes: number; keys: 'text' | 'bytes' }, signal: AbortSignal): Promise<void> {
     await this.#endRenewals()
     const { kv, prefix, generation, job, runtime } = this.#options
-    const current = { generation, fence: this.fence, job, ...summary }
+    const current = { generation, fence: this.fence, job, ...summary, layout: 'blocks' } as const
     const isCommitted = (latest: VersionedManifest): boolean => latest.manifest.current?.generation === generation
     await retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {

@@ -9,10 +9,9 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { RunnerContext } from '../api/runner-context.js'
-import { sourcesOf } from '../api/store-input.js'
+import { wholePrefixOf } from '../api/store-input.js'
 import { type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
-import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
 import { planRanges } from './plan-ranges.js'
 import { chooseCounts } from './reduce-tasks.js'
@@ -59,8 +58,9 @@ async function planSource(context: PlanContext, options: PlanOptions, earlier?: 
     case 'kv': {
       const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges, snapshot: earlier?.snapshot }
       const slots = Math.max(1, context.peers().length) * Math.max(1, context.workers)
-      if (input.kind === 'ranges') return planRanges(kv, input, { ...keyOptions, slots })
-      return (await planOutput(kv, input.prefix, keyOptions)) ?? planKeys(kv, sourcesOf(input), keyOptions)
+      const prefix = wholePrefixOf(input)
+      const planned = prefix && (await planOutput(kv, prefix, keyOptions))
+      return planned ?? planRanges(kv, input, { ...keyOptions, slots })
     }
     case 'items':
       return planItems(input.items, directory, options)

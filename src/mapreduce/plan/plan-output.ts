@@ -2,7 +2,8 @@
  * Plans the output that an earlier job wrote to the store (`toKv`) as an input. Only its pairs are read, not its
  * manifest.
  *
- * Invariant: everything that is read belongs to one generation. If another generation replaces it, the job fails.
+ * Invariant: everything that is read belongs to one generation, which never changes and so needs no snapshot. If another
+ * generation replaces it, the job fails.
  */
 
 import { toBytes } from '../../base/bytes.js'
@@ -11,8 +12,9 @@ import { printableKey } from '../../base/printable.js'
 import { retry } from '../../base/retry.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { sourceOf } from '../api/store-input.js'
-import { findForeignKey, generationPrefix } from '../output/generations.js'
-import { type Committed, outputReplaced, readManifest } from '../output/manifest.js'
+import { blockPrefix, findForeignKey } from '../output/generations.js'
+import { type Committed, manifestKey, outputReplaced, readManifest } from '../output/manifest.js'
+import { guardPrefix } from '../output/release-guard.js'
 import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import type { InputPlan, RangeSplit } from './splits.js'
@@ -30,18 +32,19 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
       'INPUT_UNREADABLE',
     )
   }
-  const base = generationPrefix(prefix, current.generation)
+  const foreign = await withRetry(() => findForeignKey(kv, prefix, signal))
+  if (foreign !== undefined)
+    throw new InvalidArgumentError(
+      `The input prefix holds both a job's output and other keys, such as ${printableKey(foreign)}: move those keys, or write the output to a prefix of its own`,
+      'INPUT_UNREADABLE',
+    )
+  const base = blockPrefix(prefix, current)
   const [first] = options.earlier ?? []
   if (first !== undefined && Buffer.compare(first.range.from, base) !== 0) throw outputReplaced()
   const plan = await planKeys(kv, [sourceOf({ prefix: base })], options)
   const asOutputSplits = (splits: InputPlan['splits']): RangeSplit[] =>
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
-  const foreign = await withRetry(() => findForeignKey(kv, prefix, signal))
-  const warnings = foreign && [
-    `The input prefix holds a job's output, so its other keys, such as ${printableKey(foreign)}, were not read: give the output a prefix of its own`,
-  ]
   return {
-    warnings: warnings ?? [],
     splits: asOutputSplits(plan.splits),
     divide: async (range, shard) => asOutputSplits(await plan.divide(range, shard)),
     check: async () => {
@@ -54,10 +57,16 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
 
 export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {
   try {
-    const { current, claim: lock } = (await readManifest(kv, prefix, signal)).manifest
+    const { manifest, version } = await readManifest(kv, prefix, signal)
+    const { current, claim: lock } = manifest
     if (current === undefined && lock !== undefined)
       throw new InvalidArgumentError(
         `Job ${lock.job} has not finished writing the output at this prefix`,
+        'INPUT_UNREADABLE',
+      )
+    if (current === undefined && version > 0)
+      throw new InvalidArgumentError(
+        `The job that should have written an output at this prefix has failed: run it again, or delete the key ${printableKey(manifestKey(prefix))}`,
         'INPUT_UNREADABLE',
       )
     return current
@@ -68,12 +77,14 @@ export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal):
   }
 }
 
+const firstKeyOfOutput = new RegExp(`^(.*?)(?:${guardPrefix})?data/[0-9a-f]{32}/`, 's')
+
 /** Finds an output whose prefix starts with `prefix`, such as `counts/` when the caller passed `counts`. */
 async function outputBelow(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<string | undefined> {
   const start = toBytes(prefix)
   if (start.length === 0) return undefined
   for await (const { key } of kv.scan({ prefix: start, limit: 1, signal })) {
-    const found = /^(.*?)data\/[0-9a-f]{32}\//s.exec(Buffer.from(key).toString('utf8'))?.[1]
+    const found = firstKeyOfOutput.exec(Buffer.from(key).toString('utf8'))?.[1]
     if (found !== undefined && (await committedAt(kv, found, signal)) !== undefined) return found
   }
   return undefined

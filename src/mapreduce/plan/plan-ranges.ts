@@ -23,13 +23,13 @@ const releaseTimeoutMs = 1000
 
 export async function planRanges(kv: KV, input: JobInput, options: KeyPlanOptions): Promise<InputPlan> {
   const sources = sourcesOf(input).filter(canHoldKeys)
-  await refuseInternalFormat(kv, sources, options)
-  if (!readsSnapshot(input) || sources.length === 0) return planKeys(kv, sources, options)
-  const { snapshot, close } = await holdSnapshot(kv, sources, options)
+  const held = readsSnapshot(input) && sources.length > 0 ? await holdSnapshot(kv, sources, options) : undefined
   try {
-    return { ...(await planKeys(kv, sources, { ...options, snapshot })), snapshot, close }
+    // This follows the snapshot, so it also finds an output that was begun just before.
+    await refuseInternalFormat(kv, sources, options)
+    return { ...(await planKeys(kv, sources, { ...options, snapshot: held?.snapshot })), ...held }
   } catch (error) {
-    await close()
+    await held?.close()
     throw error
   }
 }

@@ -4,7 +4,7 @@
  * Invariants:
  * 1. The splits of an input, in order, are the whole input. Each record is in exactly one split.
  * 2. Splits depend on the input, on `splitBytes` and on whether they are planned by shard, but never on which node
- *    holds which data. Those of views and ranges also depend on the number of workers.
+ *    holds which data. Those of keys in the store also depend on the number of workers.
  * 3. A split can be read any number of times.
  */
 
@@ -46,7 +46,7 @@ export interface RangeSplit {
   readonly range: KeyRange
   readonly maxBytes: number | undefined
   /**
-   * Set if the keys are a job's output: its pairs are the input, with this many bytes removed from each key's start.
+   * Set if the keys are the blocks of a job's output, whose pairs are the input. It is the length of their prefix.
    */
   readonly prefixBytes?: number | undefined
   /** Restricts the range to the keys in this shard. */
@@ -101,8 +101,6 @@ export interface InputPlan {
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
   /** The id of the snapshot that the tasks read. */
   readonly snapshot?: string
-  /** Warnings about the input as a whole, for the job's result. */
-  readonly warnings?: readonly string[]
   /** Divides the remainder of a range after a task stopped early. */
   divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
   /** Throws if the input may have changed while it was read. It is called before the output is committed. */

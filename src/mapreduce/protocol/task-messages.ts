@@ -125,7 +125,7 @@ const mapFields = {
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
       shard: trailing(shard),
     }),
-    /** Like `range`, but over the output of a job: each key loses its first `prefixBytes`, and values become text. */
+    /** Like `range`, but over the blocks of a job's output, whose keys share `prefixBytes`. Values become text. */
     output: fields({
       from: bytes(maxKeyBytes),
       to: optional(bytes(maxKeyBytes)),

@@ -168,7 +168,9 @@ export class ViewWriter {
   async #checkDuplicateKeys(): Promise<void> {
     const duplicate = await this.#output!.findDuplicate()
     if (duplicate !== undefined)
-      throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(duplicate.key)} more than once`)
+      throw new Error(
+        `The job has emitted the key ${this.#indexes.format.describeKey(duplicate.key)} more than once: emit distinct keys, as with a join's \`outputKey\``,
+      )
   }
 
   /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */

@@ -18,6 +18,7 @@ import { bytesToValue, valueToText } from '../../base/values/value-codec.js'
 import { pause } from '../../base/waiting.js'
 import { limits } from '../api/limits.js'
 import type { JobMessenger } from '../api/runner-context.js'
+import { decodeBlock } from '../output/blocks.js'
 import { scanLocalReplicas } from '../plan/local-scan.js'
 import { type StoreWithPlacement, scannerOf } from '../plan/placement.js'
 import type { KeyRange, RangeSplit } from '../plan/splits.js'
@@ -123,16 +124,20 @@ export async function scanRange(
   const entries = store.snapshot
     ? scanner.scan({ ...scanOptions, signal })
     : scanLocalReplicas(scanner, scanOptions, signal)
-  for await (const { key: fullKey, value: stored } of entries) {
-    if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
-      return { bytes: builder.take(), next: fullKey }
-    const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)
-    const value = prefixBytes === undefined ? stored : valueToText(bytesToValue(stored), key)
+  const add = (key: Uint8Array, value: Uint8Array): void => {
     builder.varint(key.length)
     builder.raw(key)
     builder.varint(0)
     builder.varint(value.length)
     builder.raw(value)
+  }
+  for await (const { key: fullKey, value: stored } of entries) {
+    if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
+      return { bytes: builder.take(), next: fullKey }
+    if (prefixBytes === undefined) add(fullKey, stored)
+    else
+      for (const { key, value } of decodeBlock(fullKey.subarray(prefixBytes), stored))
+        add(key, valueToText(bytesToValue(value), key))
     if (builder.length > limits.maxSplitBytes)
       throw new InvalidArgumentError(
         `A range of keys has grown too large while the job was running (over ${limits.maxSplitBytes} bytes): run the job again`,

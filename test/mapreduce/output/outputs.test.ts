@@ -18,8 +18,8 @@ import {
 } from '../../../src/mapreduce/index.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
-import { manifestKey, readManifest, writeManifestIf } from '../../../src/mapreduce/output/manifest.js'
-import { ModelKV } from '../../../src/testing/model-kv.js'
+import { manifestKey, manifestMessage, readManifest, writeManifestIf } from '../../../src/mapreduce/output/manifest.js'
+import type { ModelKV } from '../../../src/testing/model-kv.js'
 import { until } from '../../support/conditions.js'
 import { type RunnerCluster, readParts, watch } from '../support/cluster.js'
 import { reusedClusters } from '../support/reused-clusters.js'
@@ -194,6 +194,9 @@ describe('job output', () => {
       for await (const { key } of cluster.first.kv.scan({ prefix })) keys.push(Buffer.from(key).toString())
       return keys
     }
+    const blockKeys = async () => (await allKeys()).filter((key) => key.startsWith(`${prefix}data/`))
+    /** A job writes its blocks only after its last task, where no gate can hold it. */
+    const putBlockOf = ({ jobId }: { jobId: string }) => cluster.first.kv.put(`${prefix}data/${jobId}/block`, '')
     const openedPairs = async (): Promise<unknown[]> => {
       const pairs: unknown[] = []
       for await (const pair of (await openOutput(cluster.first.kv, prefix)).scan()) pairs.push(pair)
@@ -222,7 +225,7 @@ describe('job output', () => {
     it('M3: nothing can be opened before the commit, and nothing is left when the job fails or is cancelled', async () => {
       const slow = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: gated() })
       await gateReached()
-      await until(async () => (await allKeys()).length > 1, 'data is written')
+      await putBlockOf(slow)
       expect(await thrown(openOutput(cluster.first.kv, prefix)))
         .to.be.instanceOf(UnavailableError)
         .with.property('code', 'NO_OUTPUT')
@@ -262,7 +265,7 @@ describe('job output', () => {
       // A reader that opened the earlier generation switches to the new one.
       expect(await opened.get('a')).to.equal(1)
       expect(opened.generation).to.equal(next.generation)
-      expect(await allKeys()).to.have.length(4)
+      expect(await blockKeys()).to.have.length(1)
     })
 
     it('fails a scan whose generation was replaced meanwhile', async () => {
@@ -296,7 +299,7 @@ describe('job output', () => {
       })
       expect(await thrown(refused.result())).to.be.instanceOf(OutputExistsError)
       // The first job has written data. Its renewals are now blocked, so all other nodes consider it dead.
-      await until(async () => (await allKeys()).length > 1, 'data is written')
+      await putBlockOf(slow)
       cluster.first.kv.cut = 'both'
       const taken = second.runner.run({
         ...steered,
@@ -311,7 +314,7 @@ describe('job output', () => {
       await openGate()
       expect(await thrown(slow.result())).to.be.instanceOf(OutputExistsError)
       expect(await openedPairs()).to.deep.equal([['second', 1]])
-      expect(await allKeys()).to.have.length(2)
+      expect(await blockKeys()).to.have.length(1)
     })
 
     it('M8: is cleaned up by the next job after a crash', async () => {
@@ -324,7 +327,7 @@ describe('job output', () => {
       await cluster.first.runner
         .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
         .result()
-      expect(await allKeys()).to.have.length(4)
+      expect(await blockKeys()).to.have.length(1)
     })
 
     it('hazard w7: commits once over a store that loses, delays and refuses requests and replies', async () => {
@@ -363,8 +366,7 @@ describe('job output', () => {
       kv.put = async function (this: ModelKV, key, value, options) {
         const isCommit =
           Buffer.compare(Buffer.from(key as Uint8Array), Buffer.from(manifestKey(prefix))) === 0 &&
-          Buffer.from(value as Uint8Array).includes('steered') &&
-          (await allParts())
+          manifestMessage.decode(value as Uint8Array).current !== undefined
         if (isCommit && !isPartitioned) {
           isPartitioned = true
           kv.cut = 'replies'
@@ -373,13 +375,6 @@ describe('job output', () => {
           })
         }
         return put.call(this, key, value, { ...options, timeoutMs: 300 })
-      }
-      const observer = new ModelKV({ runtime: systemRuntime, store: cluster.store })
-      const allParts = async (): Promise<boolean> => {
-        let found = 0
-        for await (const { key } of observer.scan({ prefix }))
-          if (!Buffer.from(key).toString().endsWith('manifest')) found++
-        return found === 3
       }
       const result = await cluster.first.runner
         .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
@@ -406,7 +401,7 @@ describe('job output', () => {
       const { error: refused } = await watch(
         cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }),
       )
-      expect(refused).to.have.property('code', 'MALFORMED')
+      expect(refused).to.have.property('code', 'OUTPUT_EXISTS')
     })
 
     it('opens as an OutputReader that preserves binary keys', async () => {

@@ -12,6 +12,7 @@ import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
 import { OutputLock } from '../../../src/mapreduce/output/output-lock.js'
 import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
+import { failureOf } from '../../support/conditions.js'
 import { withWarnings } from '../../support/warnings.js'
 
 describe('what a job may delete', () => {
@@ -136,15 +137,16 @@ describe('what a job may delete', () => {
       expect(warnings.join()).to.include(`.out.${jobId}.old`)
     })
 
-    it(`writes and reads an output beside other keys, with a warning (${engine})`, async () => {
-      expect((await runOn(toKv({ prefix: 'top10' }))).warnings).to.deep.equal([])
-      const keys = ['top1-title', 'top1data/x']
-      for (const key of keys) await store.kv.put(key, 'mine')
-      expect((await runOn(toKv({ prefix: 'top1' }))).warnings.join()).to.include('top1-title')
-      expect(await store.kv.getMany(keys)).not.to.include(undefined)
-      for (const prefix of ['top1', 'top10']) expect(await (await openOutput(store.kv, prefix)).get('new')).to.equal(1)
-      expect((await runOn(toArray(), fromKv({ prefix: 'top1' }))).warnings.join()).to.match(/top1-title.*not read/)
-      expect((await runOn(toArray(), fromKv({ prefix: 'top10' }))).warnings).to.deep.equal([])
+    it(`neither writes nor reads an output beside other keys (${engine})`, async () => {
+      for (const prefix of ['top1', 'top2']) expect((await runOn(toKv({ prefix }))).warnings).to.deep.equal([])
+      await store.kv.put('top1-title', 'mine')
+      const before = await Array.fromAsync(store.kv.scan({ prefix: 'top' }))
+      for (const prefix of ['top', 'top1', 'top1-'])
+        expect(await failureOf(runOn(toKv({ prefix, overwrite: true })))).to.match(/^OutputExistsError.*"top1-title"/)
+      expect(await Array.fromAsync(store.kv.scan({ prefix: 'top' }))).to.deep.equal(before)
+      expect(await (await openOutput(store.kv, 'top1')).get('new')).to.equal(1)
+      expect(await failureOf(runOn(toArray(), fromKv({ prefix: 'top1' })))).to.match(/other keys, such as "top1-title"/)
+      expect((await runOn(toArray(), fromKv({ prefix: 'top2' }))).warnings).to.deep.equal([])
     })
   }
 
@@ -187,16 +189,15 @@ describe('what a job may delete', () => {
     const output = toKv({ prefix: 'users/' })
     await run(output, () => Promise.reject(new Error('no input'))).catch(() => {})
     for (const key of ['users/zoe', avatar]) await store.kv.put(key, 'mine')
-    await expectRefusal(output, avatar)
+    await expectRefusal(output, 'users/zoe')
   })
 
-  it('replaces an output and keeps the keys beside it', async () => {
-    await run(toKv({ prefix: 'out/' }))
-    const keys = ['notes', 'data/x', `data/${'x'.repeat(32)}/y`, `data/${id}a`].map((key) => `out/${key}`)
-    for (const key of [...keys, `out/data/${'b'.repeat(32)}/crashed`]) await store.kv.put(key, 'mine')
-    await run(toKv({ prefix: 'out/', overwrite: true }))
-    expect(await store.kv.getMany(keys)).not.to.include(undefined)
-    expect(await store.kv.count({ prefix: 'out/' })).to.equal(keys.length + 2)
+  it('refuses a prefix with any key of the application, even one that resembles its own', async () => {
+    for (const name of ['ada', 'manifest', 'blocks/x', 'data/x', `data/${'x'.repeat(32)}/y`, `data/${id}a`]) {
+      await store.kv.put(`out/${name}`, 'mine')
+      await expectRefusal(toKv({ prefix: 'out/', overwrite: true }), `out/${name}`)
+      expect(await store.kv.clear({ prefix: 'out/' })).to.equal(1)
+    }
   })
 
   it('sweeps neither the visible generation nor the one that another job is writing', async () => {

@@ -135,13 +135,13 @@ describe('maps over the store, with more nodes than replicas', () => {
   })
 
   it('keep their shards, and their order, when the job is taken over', async () => {
-    const params = { folder: await mkdtemp(join(directory, 'resumed-')), gates: ['map-20'] }
+    const params = { folder: await mkdtemp(join(directory, 'resumed-')), gates: ['map-10'] }
     const input = fromKv({ prefix: 'k/' })
     const { jobId } = first.mapReduce({ job: 'origins-reduce', input, params, output: toArray(), detached: true })
-    await until(async () => (await startedTasks(params.folder)).includes('map-20'))
+    await until(async () => (await startedTasks(params.folder)).includes('map-10'))
     await first.close()
     nodes[0] = first = await open('a')
-    await writeFile(join(params.folder, 'gate-map-20'), '')
+    await writeFile(join(params.folder, 'gate-map-10'), '')
     const { pairs } = (await first.job(jobId).result()).output as ArrayResult<string, Origins>
     expect(pairs[0]![1].map(([key]) => key)).to.deep.equal(keys)
   })

@@ -186,15 +186,21 @@ describe('the output of a job that is taken over', () => {
         return new KvSink({ kind: 'kv', prefix: 'out/', overwrite: false }, options)
       }
       const [first, second, third] = [sink('a', false), sink('b', true), sink('c', true)] as const
-      await first.prepare(signal)
-      await kv.put(`out/data/${jobId}/key`, Buffer.of(1))
-      await second.prepare(signal)
+      /** Gives a sink a part with one pair, whose key is one letter and whose value is 1. */
+      const collect = async (to: KvSink, key: string) => {
+        const path = join(await to.prepare(signal), 'part')
+        await writeFile(path, `\x01${key}\x01\x01`)
+        await to.accept(0, path, info)
+      }
+      await collect(first, 'z')
+      await collect(second, 'k')
       expect(await failureOf(first.commit(signal))).to.include({ code: 'OUTPUT_EXISTS' })
       await first.abort()
-      await second.restore(0, info)
       const { fence } = await second.commit(signal)
       await third.prepare(signal)
       expect(third.committed).to.deep.equal({ kind: 'kv', generation: jobId, fence, pairs: 1 })
-      expect(await (await openOutput(kv, 'out/')).get('key')).to.equal(1)
+      // The old coordinator has written its block before it found out that it had lost the lock.
+      expect(await Array.fromAsync((await openOutput(kv, 'out/')).scan())).to.deep.equal([['k', 1]])
+      expect(await kv.count({ prefix: 'out/data/' })).to.equal(1)
     }))
 })

@@ -179,7 +179,7 @@ describe('jobs over views', () => {
             [5, 3],
           ]),
         ),
-      ).to.match(/more than once. The view is unchanged/)
+      ).to.match(/more than once.*The view is unchanged/)
       expect(
         await messageOf(
           invoice('replace', [
