@@ -1,7 +1,7 @@
 /**
  * Divides a store into partitions: the parts that become unavailable independently of each other. A scan of the whole
  * store waits for every group, so a layer that must keep working while one group is down reads each partition by itself.
- * `getEach` likewise reads keys without making their groups agree on a point in time.
+ * `getEach` and `getStates` likewise read keys without making their groups agree on a point in time.
  *
  * Invariant: the partitions of one call cover every key exactly once, even if shards move while they are read.
  */
@@ -46,4 +46,28 @@ export function getEach(
   options: ReadOptions,
 ): Promise<(KeyValue | undefined)[]> {
   return kv[separateReads]?.(keys, options) ?? kv.getMany(keys, options)
+}
+
+/** The value of a key. `isPermanent` is true only if the key is known to have no expiry. */
+export interface ValueState {
+  readonly value: Uint8Array
+  readonly isPermanent?: boolean | undefined
+}
+
+/** The name of a store's method that reads values together with their permanence, in shared requests. */
+export const stateReads = Symbol.for('quorate.stateReads')
+
+type StateReads = (keys: readonly Uint8Array[], options: ReadOptions) => Promise<(ValueState | undefined)[]>
+
+/** Like `getEach`, but also tells which keys are permanent. A value may be a view of a larger buffer. */
+export async function getStates(
+  kv: Pick<KV, 'get' | 'ttlMs'> & { readonly [stateReads]?: StateReads },
+  keys: readonly Uint8Array[],
+  options: ReadOptions,
+): Promise<(ValueState | undefined)[]> {
+  const getState = async (key: Uint8Array) => {
+    const entry = await kv.get(key, options)
+    return entry && { value: entry.value, isPermanent: (await kv.ttlMs(key, options)) === Number.POSITIVE_INFINITY }
+  }
+  return kv[stateReads]?.(keys, options) ?? Promise.all(keys.map(getState))
 }

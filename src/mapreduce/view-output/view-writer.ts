@@ -4,18 +4,18 @@
  *
  * Invariants:
  * 1. `load` finds every reason for which the view would refuse the output, unless another writer adds one later.
- * 2. `write` may be interrupted and repeated, because it compares the output with the view as it is then. With a unique
- *    index, it first deletes the keys that must go or give up an index key, so no order of the puts can violate it.
+ * 2. `write` may be interrupted and repeated, because it compares the output with the view as it is then. It first
+ *    deletes the keys that must go or give up a unique index key, so the order of the puts cannot violate an index.
  * 3. Memory is bounded, because the output is sorted on disk and compared with the view in key order.
- * 4. A key is skipped only if it has the output's value and no expiry. Its index entries were committed with that value,
- *    and a concurrent write to it counts as later than the job's.
+ * 4. A key is skipped only if it has the output's value and is known to be permanent. Its index entries were committed
+ *    with that value, and a concurrent write to it counts as later than the job's.
  */
 
-import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { asBuffer, commonLength, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { Fence, KeyValue } from '../../kv/kv.js'
 import type { WriteLimits } from '../../kv/limits.js'
-import { getEach } from '../../kv/partitions.js'
+import { getStates } from '../../kv/partitions.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { emptyCatalog, isLive, parseCatalog } from '../../kv/views/catalog.js'
 import { chunksOf, forEachChunk, runStep, type Step } from '../../kv/views/chunks.js'
@@ -26,10 +26,12 @@ import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
 import { batchesOf, PairSorter, type SortedPair } from '../output/pair-sorter.js'
+import { TimeSlice } from '../util/time-slice.js'
 import { findOverlappingIndexes, type OverlappingIndexes } from './overlapping-index.js'
 
-/** The size of a page of the view, and of a transaction. Each `bytesPerKey` of a value count as one more key. */
+/** The size of a transaction, and of a read of several keys. Each `bytesPerKey` of a value count as one more key. */
 const keysPerStep = 500
+const keysPerPage = 4 * keysPerStep
 const bytesPerKey = 1024
 /** Space for the id of an index in the keys of its entries. */
 const indexIdBytes = 4
@@ -37,11 +39,10 @@ const indexIdBytes = 4
 /** A key of the store with its value in the output. */
 export type OutputPair = SortedPair<Uint8Array>
 
-/** A key with its value in the view and in the output. Undefined stands for the side that lacks it. */
-interface JoinedEntry {
+/** A key of the store with its new value, or with undefined if it is deleted. */
+interface Change {
   readonly key: Uint8Array
-  readonly before: Uint8Array | undefined
-  readonly after: Uint8Array | undefined
+  readonly value: Uint8Array | undefined
 }
 
 type UniqueEntry = readonly [indexName: string, indexKey: unknown, key: Uint8Array]
@@ -114,7 +115,7 @@ export class ViewWriter {
   /** Throws if `write` would only delete keys, unless the caller has allowed that. Call it after `load`. */
   async checkEmptyOutput(): Promise<void> {
     if (!this.#replaces || this.#allowsEmpty || !this.#output!.entries().next().done) return
-    const [first] = await this.#readPage({ gte: this.#range?.from, lt: this.#range?.to })
+    const [first] = await this.#readPage({ gte: this.#range?.from, lt: this.#range?.to, keysOnly: true })
     if (first === undefined) return
     throw new Error(
       `The job has no output, so \`replace\` would only delete keys, such as ${this.#indexes.format.describeKey(first.key)}: check its input, or pass \`allowEmpty: true\` to toKv`,
@@ -176,11 +177,11 @@ export class ViewWriter {
   /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */
   async #addUniqueEntriesOfKeptKeys(): Promise<void> {
     if ((this.#replaces && !this.#range) || this.#unique.length === 0) return
-    for await (const batch of this.#join(undefined))
-      for (const { key, before, after } of batch) {
-        if (after !== undefined || (this.#replaces && this.#isInRange(key))) continue
+    for await (const entries of this.#entriesBesideOutput({ keysOnly: false }))
+      for (const { key, value } of entries) {
+        if (this.#replaces && this.#isInRange(key)) continue
         for (const index of this.#unique)
-          for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), before) ?? [])
+          for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), value) ?? [])
             this.#addUniqueEntry(index, position, indexKey, key)
       }
   }
@@ -197,44 +198,37 @@ export class ViewWriter {
 
   /** Writes the output that `load` has checked. */
   async write(fence: Fence): Promise<void> {
-    if (this.#unique.length > 0) await this.#apply(this.#deletions(), fence)
-    await this.#apply(this.#differences(), fence)
+    await this.#apply(this.#deletions(), fence)
+    await this.#apply(this.#puts(), fence)
   }
 
   /** Yields the keys that must be deleted before the puts (invariant 2). */
-  async *#deletions(): AsyncGenerator<JoinedEntry> {
-    for await (const batch of this.#entries())
-      for (const entry of batch)
-        if (entry.after === undefined || this.#mayLoseUniquePosition(entry)) yield { ...entry, after: undefined }
+  async *#deletions(): AsyncGenerator<Change> {
+    if (this.#replaces)
+      for await (const entries of this.#entriesBesideOutput({ ...this.#range, keysOnly: true }))
+        for (const { key } of entries) yield { key, value: undefined }
+    if (this.#unique.length > 0)
+      for await (const differences of this.#differences())
+        for (const [{ key, value }, stored] of differences)
+          if (stored !== undefined && this.#mayLoseUniquePosition(key, stored, value)) yield { key, value: undefined }
   }
 
-  /** Whether the new value may give up a position in a unique index, which another key of the output could need. */
-  #mayLoseUniquePosition(entry: JoinedEntry): boolean {
-    if (entry.before === undefined || isUnchanged(entry)) return false
+  /** Whether the replacement may give up a position in a unique index, which another key of the output could need. */
+  #mayLoseUniquePosition(key: Uint8Array, value: Uint8Array, replacement: Uint8Array): boolean {
     return this.#unique.some((index) => {
-      const before = this.#indexes.knownPositionsOf(index, toLatin1(entry.key), entry.before)
-      const after = this.#indexes.positionsOf(index, toLatin1(entry.key), entry.after)
+      const before = this.#indexes.knownPositionsOf(index, toLatin1(key), value)
+      const after = this.#indexes.positionsOf(index, toLatin1(key), replacement)
       return before === undefined || [...before.keys()].some((position) => !after.has(position))
     })
   }
 
-  /** Yields the keys that must be written or deleted (invariant 4). */
-  async *#differences(): AsyncGenerator<JoinedEntry> {
-    for await (const batch of this.#entries()) {
-      const unchanged = batch.filter(isUnchanged)
-      // A scan does not report expiries. Reads that start in one tick share their requests.
-      const ttls = await this.#retry((signal) =>
-        Promise.all(unchanged.map(({ key }) => this.#kv.ttlMs(key, { signal }))),
-      )
-      const skipped = new Set(unchanged.filter((_, at) => ttls[at] === Number.POSITIVE_INFINITY))
-      yield* batch.filter((entry) => !skipped.has(entry))
-    }
+  async *#puts(): AsyncGenerator<Change> {
+    for await (const differences of this.#differences()) for (const [pair] of differences) yield pair
   }
 
-  async #apply(changes: AsyncIterable<JoinedEntry>, fence: Fence): Promise<void> {
-    const weightOfChange = ({ after }: JoinedEntry) => weightOfValue(after)
-    await forEachChunk(chunksOf(changes, keysPerStep, weightOfChange), (chunk) => {
-      const values = new Map(chunk.map(({ key, after }) => [key, after]))
+  async #apply(changes: AsyncIterable<Change>, fence: Fence): Promise<void> {
+    await forEachChunk(chunksOf(changes, keysPerStep, weightOf), (chunk) => {
+      const values = new Map(chunk.map(({ key, value }) => [key, value]))
       const step: Step<void> = async (attempt, keys) => {
         for (const key of keys) {
           const value = values.get(key)
@@ -247,56 +241,54 @@ export class ViewWriter {
     })
   }
 
-  /** Yields the keys that the job may change. A merge may be small beside its view, so it does not scan the view. */
-  #entries(): AsyncGenerator<JoinedEntry[]> {
-    return this.#replaces ? this.#join(this.#range) : this.#lookUp()
-  }
-
-  /** Yields the pairs of the output with the values that their keys have in the view. */
-  async *#lookUp(): AsyncGenerator<JoinedEntry[]> {
+  /**
+   * Yields the pairs that must be written (invariant 4), each with its stored value. The keys are looked up, because a
+   * scan does not report their expiries, and because a merge may be small beside its view.
+   */
+  async *#differences(): AsyncGenerator<(readonly [OutputPair, stored: Uint8Array | undefined])[]> {
     // The sizes of the stored values are unknown, so the first read has one key. Each further read has up to eight times
     // as many, as far as the largest value of the previous read allows.
     let weight = keysPerStep
-    const weightOfPair = ({ value }: OutputPair) => Math.max(weight, weightOfValue(value))
-    for await (const batch of batchesOf(this.#output!.entries(), keysPerStep, weightOfPair)) {
-      const keys = batch.map(({ key }) => key)
-      const stored = await this.#retry((signal) => getEach(this.#kv, keys, { signal }))
-      weight = Math.max(weight / 8, ...stored.map((entry) => weightOfValue(entry?.value)))
-      yield batch.map(({ key, value }, at) => ({ key, before: stored[at]?.value, after: value }))
+    for await (const pairs of batchesOf(this.#output!.entries(), keysPerStep, (pair) =>
+      Math.max(weight, weightOf(pair)),
+    )) {
+      const keys = pairs.map(({ key }) => key)
+      const states = await this.#retry((signal) => getStates(this.#kv, keys, { signal }))
+      weight = Math.max(weight / 8, ...states.map((state) => weightOf({ value: state?.value })))
+      yield pairs.flatMap((pair, at) => {
+        const state = states[at]
+        return state?.isPermanent && compare(state.value, pair.value) === 0 ? [] : [[pair, state?.value] as const]
+      })
     }
   }
 
-  /** Joins the entries of the view with the output. Both are in key order. */
-  async *#join(range: ViewOutput['range']): AsyncGenerator<JoinedEntry[]> {
+  /** Yields the entries of the view, or of a range of it, whose keys the output lacks. Both are in key order. */
+  async *#entriesBesideOutput({ from, to, keysOnly }: Partial<ViewOutput['range']> & { keysOnly: boolean }) {
+    const timeSlice = new TimeSlice()
     const pairs = this.#output!.entries()
     let pair = pairs.next().value
-    /** The empty page is the last one, and gets the remaining pairs. */
-    function* joinPage(page: readonly KeyValue[]): Generator<JoinedEntry> {
-      for (let at = 0; at < page.length || (pair && page.length === 0);) {
-        const stored = page[at]
-        const order = !pair ? 1 : !stored ? -1 : Buffer.compare(pair.key, stored.key)
-        const [before, after] = [order < 0 ? undefined : stored, order > 0 ? undefined : pair]
-        yield { key: (before ?? after)!.key, before: before?.value, after: after?.value }
-        if (before) at++
-        if (after) pair = pairs.next().value
+    let page = await this.#readPage({ gte: from, lt: to, keysOnly })
+    while (page.length > 0) {
+      const entries: KeyValue[] = []
+      for (const entry of page) {
+        for (let skipped = 1; pair && compare(pair.key, entry.key) < 0; skipped++) {
+          pair = pairs.next().value
+          if (skipped % keysPerStep === 0 && timeSlice.isExpired) await timeSlice.next()
+        }
+        if (!pair || compare(pair.key, entry.key) > 0) entries.push(entry)
       }
-    }
-    for (let start: StoreBounds = { gte: range?.from }; ;) {
-      const page = await this.#readPage({ ...start, lt: range?.to })
-      yield* batchesOf(joinPage(page), keysPerStep, weightOf)
-      if (page.length === 0) return
-      start = { gt: page.at(-1)!.key }
+      yield entries
+      page = await this.#readPage({ gt: page.at(-1)!.key, lt: to, keysOnly })
     }
   }
 
   /** Each page has its own scan, so that an outage repeats only one page. */
-  #readPage(bounds: StoreBounds): Promise<KeyValue[]> {
+  #readPage(options: StoreBounds & { keysOnly: boolean }): Promise<KeyValue[]> {
     const { prefix } = this.#indexes.format
     return this.#retry(async (signal) => {
-      const entries = this.#kv.scan({ prefix, ...bounds, limit: keysPerStep, signal })
+      const entries = this.#kv.scan({ prefix, ...options, limit: keysPerPage, signal })
       // Large values end the page before the limit.
-      for await (const chunk of chunksOf<KeyValue>(entries, keysPerStep, ({ value }) => weightOfValue(value)))
-        return chunk
+      for await (const chunk of chunksOf<KeyValue>(entries, keysPerPage, weightOf)) return chunk
       return []
     })
   }
@@ -307,9 +299,10 @@ export class ViewWriter {
   }
 }
 
-const weightOfValue = (value: Uint8Array | undefined): number => 1 + (value?.length ?? 0) / bytesPerKey
+const weightOf = ({ value }: Pick<Change, 'value'>): number => 1 + (value?.length ?? 0) / bytesPerKey
 
-const weightOf = ({ before, after }: JoinedEntry): number => Math.max(weightOfValue(before), weightOfValue(after))
-
-const isUnchanged = ({ before, after }: JoinedEntry): boolean =>
-  before !== undefined && after !== undefined && Buffer.compare(before, after) === 0
+/** Like `Buffer.compare`, without the cost of a native call. */
+function compare(left: Uint8Array, right: Uint8Array): number {
+  const at = commonLength(left, right)
+  return (left[at] ?? -1) - (right[at] ?? -1)
+}

@@ -64,7 +64,14 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
-import { listPartitions, type Partition, type Partitioned, separateReads } from '../../kv/partitions.js'
+import {
+  listPartitions,
+  type Partition,
+  type Partitioned,
+  separateReads,
+  stateReads,
+  type ValueState,
+} from '../../kv/partitions.js'
 import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
 import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../../kv/snapshots/source.js'
@@ -209,6 +216,10 @@ export class KvClient implements Store, Partitioned {
 
   get [separateReads](): Store['getMany'] {
     return async (keys, options = {}) => this.#reads.readEach(this.#arguments.keys(keys), options)
+  }
+
+  [stateReads](keys: readonly Uint8Array[], options: ReadOptions): Promise<(ValueState | undefined)[]> {
+    return Promise.all(keys.map(async (key) => this.#reads.read(key, options)))
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {

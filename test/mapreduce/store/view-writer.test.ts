@@ -13,7 +13,7 @@ import { withTempDirectory } from '../../support/directories.js'
 
 describe('ViewWriter', () => {
   const once: Retry = (step) => step(sharedController().signal)
-  /** More keys than one page or one transaction holds. */
+  /** More keys than one transaction holds. */
   const keys = Array.from({ length: 510 }, (_, at) => `${1000 + at}`)
   let store: Awaited<ReturnType<typeof openMemory>>
   const plain = () => store.kv.view('out/', 'text')
@@ -40,9 +40,20 @@ describe('ViewWriter', () => {
   }
 
   it('replaces the keys of every page of the view', async () => {
-    await Promise.all(keys.map((key) => plain().put(key, 'old')))
+    await Promise.all(Array.from({ length: 2010 }, (_, at) => plain().put(`${at}`, 'old')))
     await write(writerOf(plain(), 'replace'), [['a', 'new']])
     expect(await collect(plain().keys())).to.deep.equal(['a'])
+  })
+
+  it('writes only the keys that differ or expire, among keys that interleave with those of the view', async () => {
+    await Promise.all(keys.flatMap((key) => [plain().put(key, 'same'), plain().put(`${key}-obsolete`, 'same')]))
+    await plain().put('1001', 'same', { ttlMs: 60_000 })
+    const output = new Map([...keys.map((key) => [key, 'same'] as const), ['1002', 'same, but longer'], ['1003+', '']])
+    await write(writerOf(plain(), 'replace'), [...output])
+    const entries = await collect(plain().scan())
+    expect(new Map(entries.map(({ key, value }) => [key, value]))).to.deep.equal(output)
+    const rewritten = entries.filter(({ version }) => version > 1).map(({ key, version }) => `${key}: ${version}`)
+    expect(rewritten).to.deep.equal(['1001: 3', '1002: 2'])
   })
 
   it('lets keys in different transactions of a merge swap their unique index keys', async () => {

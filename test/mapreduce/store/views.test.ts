@@ -225,6 +225,7 @@ describe('jobs over views', () => {
         params: { folder: join(directory, tenant), gates: ['map-1'] },
         input: fromKv(store.kv.view(`${tenant}accounts/`)),
         output: toKv(ledgerView(store.kv, `${tenant}ledger/`), { mode: 'replace' }),
+        splitBytes: 1,
         ...quick,
         ...options,
       })

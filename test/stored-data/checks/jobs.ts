@@ -43,9 +43,9 @@ export function checkJobs(fixture: OpenFixture): void {
     expect(output).to.have.deep.property('pairs', pairs)
   })
 
-  it('resumes a detached job, and keeps its finished tasks', async () => {
-    const { stats } = await fixture.store.job(jobs.detachedId).result()
-    expect(stats.attempts).to.be.below(stats.maps + stats.reducers)
+  it('resumes a detached job, which starts over in this release', async () => {
+    const { warnings } = await fixture.store.job(jobs.detachedId).result()
+    expect(warnings.join()).to.include('The job started over')
     expect(await pairsAt('outputs/resumed/')).to.deep.equal(pairs)
   })
 
