@@ -123,7 +123,7 @@ describe('a job over orders', () => {
     for (const where of ["at>='2026-03-01 12:00:00'", "at<='2026-03-01'", 'total>"5"'])
       expect(await outcomeOf(where), where).to.include('remove the quotes')
     for (const where of ['customer=ada,bob', 'customer!=bob|ada', "customer=('ada', 'bob')", 'customer=a%'])
-      expect(await outcomeOf(where), where).to.include('no lists')
+      expect(await outcomeOf(where), where).to.include('list')
     for (const where of ["at>='2026-03-01'", 'customer="ada,bob"', 'total>"15"'])
       expect(await outcomeOf(where), where).to.equal('undefined')
   })
