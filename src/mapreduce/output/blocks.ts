@@ -11,10 +11,11 @@
  */
 import { constants, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
 import { asBuffer } from '../../base/bytes.js'
+import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import { maxLimits } from '../../kv/limits.js'
-import { type Pair, parsePairs } from './pair-file.js'
+import type { Pair } from './pair-file.js'
 import type { SortedPair } from './pair-sorter.js'
 
 /** The size of the pairs of a block before compression. A larger pair has a block of its own. */
@@ -39,10 +40,33 @@ export function encodeBlock(pairs: readonly SortedPair<Uint8Array>[]): Uint8Arra
 /** Returns the pairs of a block. `lastKey` is the block's key without the prefix that all blocks share. */
 export function decodeBlock(lastKey: Uint8Array, block: Uint8Array): Pair[] {
   if (block[0] !== blockMark) return [{ key: asBuffer(lastKey), value: asBuffer(block) }]
+  const pairs: Pair[] = []
+  for (const reader = new Reader(decompress(block)); reader.remaining > 0;)
+    pairs.push({ key: asBuffer(reader.bytes()), value: asBuffer(reader.bytes()) })
+  return pairs
+}
+
+/** Returns the value of one key of a block. It is many times faster than `decodeBlock`, because it creates no pairs. */
+export function findInBlock(lastKey: Uint8Array, block: Uint8Array, key: Uint8Array): Uint8Array | undefined {
+  if (block[0] !== blockMark) return Buffer.compare(lastKey, key) === 0 ? block : undefined
+  const bytes = decompress(block)
+  for (const reader = new Reader(bytes); reader.remaining > 0; reader.skipBytes()) {
+    const start = reader.skipBytes()
+    if (reader.position - start !== key.length) continue
+    // The keys of a block tend to share their first bytes.
+    let at = key.length - 1
+    while (at >= 0 && bytes[start + at] === key[at]) at--
+    if (at < 0) return reader.bytes()
+  }
+  return undefined
+}
+
+function decompress(block: Uint8Array): Buffer {
   try {
-    const { pairs } = parsePairs(zstdDecompressSync(block.subarray(1), { maxOutputLength: maxPairBytes + blockBytes }))
-    if (pairs.at(-1)?.key.equals(lastKey)) return pairs
-    throw new Error('The block does not end with its key')
+    return zstdDecompressSync(block.subarray(1), {
+      chunkSize: 2 * blockBytes,
+      maxOutputLength: maxPairBytes + blockBytes,
+    })
   } catch (cause) {
     throw new CorruptionError("A block of a job's output cannot be decoded: run the job again", 'MALFORMED', { cause })
   }

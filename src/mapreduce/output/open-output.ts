@@ -14,10 +14,9 @@ import { rangeOf } from '../../kv/calls/ranges.js'
 import type { KeyLike, KV, ReadOptions, ScanOptions } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
 import type { JobKey } from '../api/job.js'
-import { decodeBlock } from './blocks.js'
+import { decodeBlock, findInBlock } from './blocks.js'
 import { blockPrefix } from './generations.js'
 import { type Committed, outputReplaced, readManifest } from './manifest.js'
-import type { Pair } from './pair-file.js'
 
 /** The options of `OutputReader.scan`. They work like those of `KV.scan`, on the keys that the job emitted. */
 export interface OutputScanOptions extends ReadOptions {
@@ -87,9 +86,9 @@ export class OutputReader<Value = unknown> {
     const wanted = toBytes(key)
     for (;;) {
       const committed = this.#committed
-      for await (const pairs of this.#blocks(committed, wanted, undefined, { ...options, limit: 1 })) {
-        const found = pairs.find(({ key }) => key.length === wanted.length && key.equals(wanted))
-        if (found !== undefined) return bytesToValue(found.value) as Value
+      for await (const [lastKey, block] of this.#blocks(committed, wanted, undefined, { ...options, limit: 1 })) {
+        const found = findInBlock(lastKey, block, wanted)
+        if (found !== undefined) return bytesToValue(found) as Value
       }
       // The key either does not exist or was removed because there is a newer generation.
       const { current } = (await readManifest(this.#kv, this.#prefix, options.signal, options)).manifest
@@ -111,7 +110,8 @@ export class OutputReader<Value = unknown> {
     const { gte: from, lt: end } = rangeOf({ prefix: prefix ?? '', gt, gte, lt, lte })
     const to = end ?? undefined
     let remaining = rest.limit ?? Number.POSITIVE_INFINITY
-    for await (const pairs of this.#blocksOfRange(committed, from, to, rest)) {
+    for await (const [lastKey, block] of this.#blocksOfRange(committed, from, to, rest)) {
+      const pairs = decodeBlock(lastKey, block)
       for (const { key, value } of rest.reverse ? pairs.reverse() : pairs) {
         if (remaining === 0) break
         if (Buffer.compare(key, from) < 0 || (to !== undefined && Buffer.compare(key, to) >= 0)) continue
@@ -135,17 +135,17 @@ export class OutputReader<Value = unknown> {
     if (!options.reverse) yield* next
   }
 
-  /** Yields the pairs of each block whose last key lies within a range. */
+  /** Yields each block whose last key lies within a range, with that key. */
   async *#blocks(
     committed: Committed,
     from: Uint8Array,
     to: Uint8Array | undefined,
     options: ScanOptions,
-  ): AsyncGenerator<Pair[]> {
+  ): AsyncGenerator<readonly [lastKey: Uint8Array, block: Uint8Array]> {
     const prefix = blockPrefix(this.#prefix, committed)
     const bounds = { gte: Buffer.concat([prefix, from]), lt: to && Buffer.concat([prefix, to]) }
     for await (const { key, value } of this.#kv.scan({ ...options, prefix, ...bounds }))
-      yield decodeBlock(key.subarray(prefix.length), value)
+      yield [key.subarray(prefix.length), value]
   }
 }
 

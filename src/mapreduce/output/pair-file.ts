@@ -34,25 +34,21 @@ export async function* readPairBatches(path: string): AsyncGenerator<readonly Pa
       if (bytesRead === 0) break
       const bytes =
         rest.length === 0 ? window.subarray(0, bytesRead) : Buffer.concat([rest, window.subarray(0, bytesRead)])
-      const { pairs, end } = parsePairs(bytes)
+      const pairs: Pair[] = []
+      let at = 0
+      for (;;) {
+        const key = slice(bytes, at)
+        const value = key === undefined ? undefined : slice(bytes, key.end)
+        if (key === undefined || value === undefined) break
+        pairs.push({ key: key.bytes, value: value.bytes })
+        at = value.end
+      }
       yield pairs
-      rest = bytes.subarray(end)
+      rest = bytes.subarray(at)
     }
     if (rest.length > 0) throw new CorruptionError(`The output part ${path} ends in the middle of a pair`)
   } finally {
     await file.close()
-  }
-}
-
-/** Returns the complete pairs at the start of the bytes, as views, and the offset at which they end. */
-export function parsePairs(bytes: Buffer): { pairs: Pair[]; end: number } {
-  const pairs: Pair[] = []
-  for (let end = 0; ;) {
-    const key = slice(bytes, end)
-    const value = key === undefined ? undefined : slice(bytes, key.end)
-    if (key === undefined || value === undefined) return { pairs, end }
-    pairs.push({ key: key.bytes, value: value.bytes })
-    end = value.end
   }
 }
 

@@ -45,7 +45,7 @@ describe('the blocks of an output at a prefix', () => {
 
   it('give the value of a key, and none for an absent key', async () => {
     const output = await openOutput(own.store.kv, 'many/')
-    for (const key of ['', '1', ...edges()])
+    for (const key of ['', '1', '00002', ...edges()])
       expect(await output.get(key), key).to.deep.equal(new Map<string, unknown>(pairs).get(key))
   })
 
@@ -101,6 +101,13 @@ describe('the blocks of an output at a prefix', () => {
       }
     expect((await failureOf(openOutput(own.store.kv, 'twice/'))).code).to.equal('NO_OUTPUT')
     expect((await failureOf(read(fromKv({ prefix: 'twice/' })))).message).to.match(/has failed.*"twice\/manifest"/)
+  })
+
+  it('are not written if the two pairs of a key are too far apart to be sorted in memory together', async () => {
+    // All records have the same length, so `reduce` emits them in this order.
+    const keys = ['twin', ...Array.from({ length: 3000 }, (_, at) => `${1000 + at}`), 'twin']
+    const far = keys.map((key) => [key, 'x'.repeat(1000)] as const)
+    expect((await failureOf(write('far/', far))).message).to.include('"twin" more than once')
   })
 
   it('report corruption instead of other pairs', async () => {
