@@ -97,6 +97,8 @@ const shared = {
   platform: 'node',
   treeshake: { moduleSideEffects: false },
   external: (specifier, importer) => importer !== undefined && /^(?:node:|[@\w][\w/.-]*$)/.test(specifier),
+  // A busy machine would trigger this warning, and every warning fails the build.
+  checks: { bundlerTimings: false },
   onLog: (level, log, handle) => handle(level === 'warn' ? 'error' : level, log),
 }
 

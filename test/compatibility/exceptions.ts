@@ -31,6 +31,30 @@ export const exampleExceptions: readonly ExampleException[] = [
     with: '',
     upgradeStep: 'Remove `exactNumbers`',
   },
+  ...(
+    [
+      ['open, outputHistory, toKv, undoOutput', 'open, toKv'],
+      ['fromItems([]), output', "fromItems(['tea '.repeat(7)]), output"],
+      [
+        'const [latest] = await outputHistory(counts)\nconsole.log(latest.deleted) // 1\nawait undoOutput(counts, latest.jobId)\n',
+        '',
+      ],
+    ] as const
+  ).map(([replace, text]) => ({
+    file: 'docs/jobs/store-jobs.md',
+    replace,
+    with: text,
+    upgradeStep: 'run the corrected job',
+  })),
+  ...[
+    "for (const { jobId, deleted } of await outputHistory(node.kv.view('totals/'))) console.log(jobId, deleted)",
+    'const [latest] = await outputHistory(totals)\n * if (latest !== undefined) await undoOutput(totals, latest.jobId)',
+  ].map((replace) => ({
+    file: 'src/mapreduce/view-output/undo-functions.ts',
+    replace,
+    with: '',
+    upgradeStep: 'run the corrected job',
+  })),
   {
     // The examples find the data of another store in this archive.
     file: 'src/node/options.ts',
