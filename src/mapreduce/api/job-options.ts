@@ -33,8 +33,8 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
    */
   readonly params?: ParamsOf<Name> | undefined
   /**
-   * The number of reduce tasks, and so of parts in the output. Default: one for each map task that the input is
-   * divided into at the start, and at most 8.
+   * The number of reduce tasks, and so of parts in the output. Default: the number of map tasks that the input is
+   * divided into at the start, or 8 if there are more.
    */
   readonly reducers?: number | undefined
   /** The approximate input size of one map task, in bytes. Default: 8 MiB. */

@@ -47,5 +47,6 @@ export function rangeOf(description: string): { min: number | undefined; max: nu
 /** Returns all values of a type that is boolean or a union of strings. */
 export function choicesOf(type: string): unknown[] {
   if (type === 'boolean') return [true, false]
+  if (/^\(.*\)\[\]$/.test(type)) return choicesOf(type.slice(1, -3)).map((choice) => [choice])
   return [...type.matchAll(/(?<!\[)(['"])(.*?)\1(?= |$)/g)].map((match) => match[2]!.replace('\\\\', '\\'))
 }
