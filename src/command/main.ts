@@ -3,10 +3,12 @@
 import { once } from 'node:events'
 import { logToStandardError } from '../base/console.js'
 import { oneLine, printableLines } from '../base/printable.js'
+import { systemRuntime } from '../base/runtime.js'
 import { describeError, runCommand } from './command.js'
 import { commands } from './commands.js'
 import { interrupt, OutputClosed, Stopped } from './interruption.js'
 
+const lateEmitMs = 1000
 const argv = process.argv.slice(2)
 const report = (text: string) => process.stderr.write(`${oneLine(`quorate ${argv[0]}: ${text}`)}\n`)
 
@@ -46,10 +48,11 @@ process.exitCode = await runCommand(commands, argv, {
   error: (line) => process.stderr.write(`${line}\n`),
 }).catch(exit)
 process.off('beforeExit', onStall)
-// A job's module may have left a timer or a connection open, so `run` exits explicitly. The filters wait instead,
-// because the module may still emit.
-if (argv[0] === 'run') {
+// A job's module may have left a timer or a connection open, so the commands that load one exit explicitly. A filter
+// first gives it a moment, in which a late `emit` still fails the command.
+if (['run', 'map', 'reduce'].includes(argv[0]!)) {
   for (const stream of [process.stdout, process.stderr])
     if (stream.writableLength > 0) await new Promise((resolve) => stream.write('', resolve))
-  process.exit()
+  if (argv[0] === 'run') process.exit()
+  systemRuntime.schedule(lateEmitMs, () => process.exit())
 }

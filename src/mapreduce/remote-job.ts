@@ -6,7 +6,7 @@
  * without delay.
  */
 
-import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
+import { InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
@@ -96,7 +96,11 @@ export async function followRemoteJob(
     signal.throwIfAborted()
     const record = await retry({ ...storeRetry, runtime, timeoutMs: orphanTimeoutMs, signal }, () =>
       readRecord(kv, jobId, signal),
-    )
+    ).catch((cause) => {
+      if (signal.aborted || !(cause instanceof UnavailableError)) throw cause
+      const message = `The store is unavailable, and job ${jobId} may still succeed: follow it with \`job(id)\``
+      throw new UnavailableError(message, cause.code, { cause })
+    })
     if (record.end !== undefined) return readOutcome(kv, jobId, record.end, signal)
     const silentMs = runtime.nowMs() - lastSeenMs
     if (record.owner !== undefined) {

@@ -177,6 +177,7 @@ describe('quorate map and reduce', () => {
     ],
     ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
     ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
+    ['map', 'map() { setInterval(() => {}, 10) }', 'a\n', 'work that was not awaited (Timeout)'],
     ['map', 'input: "json"', `${'1\n'.repeat(140_000)}{\n`, 'standard input:140001: "{"'],
     ['map', '', Buffer.from('\ufeffa\nb\n', 'utf16le'), 'compressed or in UTF-16'],
   ]
@@ -188,6 +189,16 @@ describe('quorate map and reduce', () => {
         expect(stderr).to.include(message)
         expect(status).to.be.above(0)
       }))
+
+  it('exit although the module keeps a timer, and wait for one that a function has started', () =>
+    withTempDirectory(async (directory) => {
+      const functions = "map(record, { emit }) { emit('a', 1); setTimeout(() => {}, 5) }, reduce: () => 2"
+      for (const start of ['', 'setInterval(() => {}, 10)\n']) {
+        await writeFile(join(directory, 'job.mjs'), start + moduleOf(functions))
+        expect(quorate(directory, 'a\n', 'map', 'job.mjs')).to.include({ status: 0, stdout: 'a\t1\n' })
+        expect(quorate(directory, 'a\t1\n', 'reduce', 'job.mjs')).to.include({ status: 0, stdout: 'a\t2\n' })
+      }
+    }))
 
   it('load a job where the package is not installed, and write the bytes of its format unchanged', () =>
     withTempDirectory(async (cwd) => {

@@ -115,6 +115,15 @@ describe('job handover', () => {
     expect(warnings.join()).to.include('could not be recorded')
   })
 
+  it('a follower that cannot reach the store learns that the job may still succeed', async () => {
+    const job = gated(member, { detached: true })
+    await begun()
+    const follower = await add('follower', { workers: 0, timing: { ...fastTiming, coordinatorTimeoutMs: 50 } })
+    follower.kv.getMany = () => Promise.reject(new UnavailableError('away', 'TIMEOUT'))
+    const error = await failureOf(follower.runner.job(job.jobId).result())
+    expect(error).to.include({ code: 'TIMEOUT' }).and.have.property('message').that.includes('may still succeed')
+  })
+
   it('closing a client cancels its job', async () => {
     const job = gated(client)
     await begun()

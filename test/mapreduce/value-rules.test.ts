@@ -21,6 +21,12 @@ const slips: Record<string, [definition: string, message: RegExp]> = {
     `${emitting('{ n: 1 }')}, combine: (a, b) => ({ n: a.count + b.count }), ${list}`,
     /the combined value\.n of key "ada" is NaN/,
   ],
+  'hidden-by-state': [
+    `map({ key, value }, { emit }) {
+      if (!(globalThis.seen ??= new Set()).has(key) && seen.add(key)) emit(value.customer, value.rate)
+    }, ${sum}`,
+    /orders\/2.*is undefined.*after 4 attempts/,
+  ],
   result: [`${amounts}, reduce: (_key, all) => ({ mean: all.sum / all.length })`, /key "ada".*value\.mean .* is NaN/],
   emitted: [`${amounts}, reduce: (key, all, { emit }) => emit(key, all.total)`, /key "ada".*is undefined/],
   'streamed-twice': [

@@ -14,13 +14,13 @@ const entries = Object.entries(manifest.exports)
   .filter(([name]) => name !== './package.json')
   .map(([name, { default: path }]) => ({ name, path: root + path.replace(/^\.\//, '').replace(/\.js$/, '.d.ts') }))
 
+/** A transport's entry point has no export list, and a store in memory runs jobs with the types of `./mapreduce`. */
+const sharedBy = (name: string) => (name.startsWith('./transport/') ? '.' : name === './testing' ? './mapreduce' : '')
+
 /** These types are private to the files that declare them. */
 const unexported = ['DatabaseName', 'StepKind']
 
-/**
- * Returns the names of the types that a module's exports mention but that it does not export. A transport's entry point
- * has no export list, so the types of its interface may come from `shared`.
- */
+/** Returns the names of the types that a module's exports mention, but that neither it nor `shared` exports. */
 function missingTypes(program: ts.Program, path: string, shared?: string): string[] {
   const checker = program.getTypeChecker()
   const resolve = (symbol: ts.Symbol): ts.Symbol =>
@@ -62,7 +62,7 @@ describe('the types of the package', () => {
   )
   for (const { name, path } of entries) {
     it(`can be imported by name from ${name}`, () => {
-      expect(missingTypes(program, path, name.startsWith('./transport/') ? entries[0]!.path : undefined)).to.deep.equal(
+      expect(missingTypes(program, path, entries.find((entry) => entry.name === sharedBy(name))?.path)).to.deep.equal(
         [],
       )
     })

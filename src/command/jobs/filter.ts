@@ -11,7 +11,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { oneLine, printable } from '../../base/printable.js'
 import { ColumnFindings } from '../../mapreduce/api/column-findings.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
-import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
+import { lateEmitMessage, StrayWork } from '../../mapreduce/shuffle/stray-work.js'
 import { withGuesses } from '../../mapreduce/task/failure.js'
 import { TaskCounters } from '../../mapreduce/task/task-counters.js'
 import { addWarning } from '../../mapreduce/util/warnings.js'
@@ -83,6 +83,15 @@ export class Filter {
       )
     for (const warning of warnings) this.warn(warning)
     return 0
+  }
+
+  /** Like `run`, in a process that does nothing else. It also fails if the job's functions leave work running. */
+  async runAlone(task: () => Promise<void>, isSparse = false): Promise<number> {
+    const stray = new StrayWork()
+    const exitCode = await this.run(task, isSparse)
+    // A late `emit` throws by itself.
+    if (this.#isFinished) await stray.settle(() => false)
+    return exitCode
   }
 }
 

@@ -60,10 +60,10 @@ export const map: Command = {
     const kind = recordsOf(job.input, 'files')
     const hasOptions = Object.keys(inputOptions).some((option) => cliOptions[option] !== undefined)
     if (inputs.length === 0 && (kind === 'lines' || kind === 'whole') && !hasOptions)
-      return filter.run(() => new FilterMapper(options).mapAll(standardInputChunks(part!.path, kind), kind))
+      return filter.runAlone(() => new FilterMapper(options).mapAll(standardInputChunks(part!.path, kind), kind))
     const input = (await inputOf(inputs.length > 0 ? inputs : ['-'], cliOptions)) as Files
     const task = () => withTemporaryDirectory((directory) => mapInput(input, options, directory))
-    return filter.run(task, cliOptions['sparse'] !== undefined)
+    return filter.runAlone(task, cliOptions['sparse'] !== undefined)
   },
 }
 

@@ -78,7 +78,7 @@ export const reduce: Command = {
       filter.warn(`--format has no effect, because the job ${job.name} formats its own output`)
     const maxSkipped = integerOption(cliOptions, 'skip-bad-records')
     adviseNodeOptions()
-    return filter.run(() => reduceLines(job, filter, format, readLines(), maxSkipped))
+    return filter.runAlone(() => reduceLines(job, filter, format, readLines(), maxSkipped))
   },
 }
 

@@ -5,6 +5,7 @@
  */
 
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import { checkPart, checkSurplus } from '../../base/options/options.js'
 import type { KeyParts } from '../../kv/view.js'
 import { type Finding, report } from './column-findings.js'
@@ -195,7 +196,12 @@ type KeyFunction = (record: InputRecord) => string | number | bigint | null | un
 function joinKeyOf(keyOf: KeyFunction, record: InputRecord): string | null | undefined {
   const key = keyOf(record)
   if (Number.isNaN(key) || (record.isCsv && isEmptyCell(key) && dependsOnEmptyCell(keyOf, record, key))) return null
-  return typeof key === 'number' || typeof key === 'bigint' ? `${key}` : key
+  if (typeof key === 'number' || typeof key === 'bigint') return `${key}`
+  if (typeof key === 'string' || key === null || key === undefined) return key
+  throw new InvalidArgumentError(
+    `left and right must return a string or a number, null for a missing key, or undefined for a record of the other side, got ${describe(key)}`,
+    'INVALID_KEY',
+  )
 }
 
 const isEmptyCell = (cell: unknown): boolean => cell === '' || cell === '\\N'

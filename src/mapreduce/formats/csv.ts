@@ -25,12 +25,24 @@ const blanks = Buffer.from(' \t\r\n,;|')
 /** After a backslash, these characters read differently with the escapes of MySQL. */
 const escapedBytes = Buffer.from('\\tnr0\r\n\t,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
-const totals = /^(?:(?:grand |sub)?totals?|sum|summe|gesamt):?$/i
+const totalWord = '(?:(?:grand |sub)?totals?|sum|summe|gesamt|(?:gesamt)?ergebnis)'
+const totalLabel = new RegExp(`^${totalWord}:?$`, 'i')
+/** A spreadsheet labels a subtotal "DE Total". Such a label can also be a name, as "Total Recall" is. */
+const totalPhrase = new RegExp(`^${totalWord}\\b| (?:totals?|ergebnis)$`, 'i')
 
-function isTotal(cell: string): boolean {
-  // Only a cell that starts with g, s or t, in either case, can match. Testing that first is faster.
+function mayBeTotal(cell: string): boolean {
+  // Testing the first and the last letter, in either case, is faster than the pattern.
   const initial = cell.charCodeAt(0) | 0x20
-  return (initial === 0x67 || initial === 0x73 || initial === 0x74) && totals.test(cell)
+  const final = cell.charCodeAt(cell.length - 1) | 0x20
+  const mayMatch = initial === 0x65 || initial === 0x67 || initial === 0x73 || initial === 0x74
+  return (mayMatch || final === 0x6c || final === 0x73) && totalPhrase.test(cell)
+}
+
+/** A row with a longer label is a total only if it leaves cells empty, or has no cell to spare. */
+function isTotal(label: string, row: RowParser): boolean {
+  if (!mayBeTotal(label)) return false
+  const cells = Array.from({ length: row.count }, (_, index) => row.cell(index))
+  return totalLabel.test(label) || cells.length <= 2 || cells.includes('')
 }
 
 /** A longer row is measured before it is decoded. */
@@ -225,7 +237,7 @@ class RowValues {
 
   /** Whether the first cell shows that a row is not empty, a comment, a rule, a total or a header. */
   #isOrdinary(first: string): boolean {
-    if (first === '' || first.charCodeAt(0) === 0x23 || isTotal(first)) return false
+    if (first === '' || first.charCodeAt(0) === 0x23 || mayBeTotal(first)) return false
     if (isDash(first) && !/\d/.test(first)) return false
     return this.#headerHashes[hashOf(first)] === 0 || !this.#headerNames.has(asName(first))
   }
@@ -266,7 +278,7 @@ class RowValues {
       )
     let label = first
     for (let index = 1; label === ''; index++) label = row.cell(index)
-    if (isTotal(label) && !this.#admitsAs('totals', 'the row looks like a total of other rows')) return false
+    if (isTotal(label, row) && !this.#admitsAs('totals', 'the row looks like a total of other rows')) return false
     if (isShort) return this.#admitsAs('short', `the row has only ${row.count} of the header's ${header.length} cells`)
     // A spreadsheet pads a note below the table with empty cells.
     if (this.#isDetached && header.length > 1 && !row.hasContent(1))

@@ -204,7 +204,7 @@ export class KvSink implements Sink {
     const previous = lock.previous?.generation
     if (this.#pairs === 0 && lock.previous?.pairs && !this.#output.allowEmpty)
       throw this.#failure(
-        'The job has no output, and would replace an output that has pairs: check its input, or pass `allowEmpty: true` to toKv. The output is unchanged',
+        'The job has no output, and would replace an output that has pairs: check that its input has records, that map emits and that reduce returns. If the result can be empty, pass `allowEmpty: true` to toKv. The output is unchanged',
       )
     await this.#writeBlocks(signal)
     try {

@@ -6,7 +6,7 @@
  * Invariant: a task that leaves nothing pending does not wait.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { systemRuntime } from '../../base/runtime.js'
+import { keepProcessAlive, systemRuntime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 
 const maxWaitMs = 1000
@@ -40,7 +40,7 @@ export class StrayWork {
   async settle(wasLate: () => boolean): Promise<void> {
     let running = this.#running()
     for (let waitedMs = 0; running.length > 0 && !wasLate() && waitedMs < maxWaitMs; waitedMs += pollMs) {
-      await pause(systemRuntime, pollMs)
+      await pause(systemRuntime, pollMs).finally(keepProcessAlive())
       running = this.#running()
     }
     if (wasLate()) throw new InvalidArgumentError(lateEmitMessage, 'LATE_EMIT')

@@ -9,6 +9,8 @@
  * 4. When `run` settles, nothing writes to the task's directory any more.
  * 5. A task's timer starts when its job is loaded. The task after a timeout needs a new process, so on a busy machine
  *    one timeout would otherwise cause the next.
+ * 6. A process in which an application's job has failed is killed. Its module may keep state from the failed attempt,
+ *    with which the next attempt could skip the bad record and succeed.
  */
 
 import PQueue from 'p-queue'
@@ -18,9 +20,10 @@ import { detached } from '../../base/detached.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
+import { builtInJobs } from '../api/built-in-jobs.js'
 import { jobChangedCode } from '../api/errors.js'
 import type { ProcessRequest } from './process-main.js'
-import type { Task, TaskResponse } from './run-task.js'
+import type { JobReference, Task, TaskResponse } from './run-task.js'
 import { cannotStart, TaskProcess } from './task-process.js'
 
 export interface ProcessPoolOptions {
@@ -45,6 +48,8 @@ export const loadTimeoutMs = 30_000
 const idleMs = 10_000
 /** The memory of Node.js itself, and of buffers that are garbage but have not been collected yet. */
 const baseResidentBytes = 256 * 2 ** 20
+
+const isBuiltIn = ({ name, url }: JobReference): boolean => builtInJobs[name]?.href === url
 
 export class ProcessPool {
   readonly #options: ProcessPoolOptions
@@ -116,10 +121,11 @@ export class ProcessPool {
     try {
       const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) }, onLoaded)
       signal.throwIfAborted()
-      if (response?.kind === 'failed' && response.failure.code === jobChangedCode) {
-        child.kill()
+      if (response?.kind === 'failed') {
+        const hasChanged = response.failure.code === jobChangedCode
+        if (hasChanged || !isBuiltIn(task.job) || (task.kind === 'chained' && !isBuiltIn(task.before.job))) child.kill()
         // A new process loads the files as they are now.
-        if (mayBeOutdated) return this.#runInProcess(task, { timeoutMs, signal, isTraced })
+        if (hasChanged && mayBeOutdated) return this.#runInProcess(task, { timeoutMs, signal, isTraced })
       }
       if (response !== undefined) return response
       if (timeoutMessage === undefined) return { kind: 'failed', failure: child.crash() }

@@ -118,7 +118,7 @@ export class ViewWriter {
     const [first] = await this.#readPage({ gte: this.#range?.from, lt: this.#range?.to, keysOnly: true })
     if (first === undefined) return
     throw new Error(
-      `The job has no output, so \`replace\` would only delete keys, such as ${this.#indexes.format.describeKey(first.key)}: check its input, or pass \`allowEmpty: true\` to toKv`,
+      `The job has no output, so \`replace\` would only delete keys, such as ${this.#indexes.format.describeKey(first.key)}: check that its input has records, that map emits and that reduce returns. If the result can be empty, pass \`allowEmpty: true\` to toKv`,
     )
   }
 

@@ -18,7 +18,14 @@ const joinBy = (key: string, keep: string) => `input: 'auto', keep: '${keep}',
 describe('a join with missing keys', () => {
   let own: OwnJobs
   before(async () => {
-    const keys = { bare: 'value.k', cross: "''", constant: "'all'", text: 'String(value.k)', number: 'Number(value.k)' }
+    const keys = {
+      bare: 'value.k',
+      flag: 'false',
+      cross: "''",
+      constant: "'all'",
+      text: 'String(value.k)',
+      number: 'Number(value.k)',
+    }
     const others = Object.entries(keys).map(([name, key]) => [name, joinBy(key, 'left')])
     others.push(['null-side', joinBy('value.k', 'left').replaceAll('undefined', 'null')])
     others.push(['self', `${joinBy('value.k', 'left')}, left: ({ value }) => value.k, right: ({ value }) => value.id`])
@@ -77,6 +84,12 @@ describe('a join with missing keys', () => {
     for (const job of ['left', 'number'])
       expect(await run(job, input)).to.deep.equal({ rows: ['l-'], keys: [''], warnings: [] })
     expect(await messageOf('bare', input)).to.match(/absent\.jsonl:1: .*would lose this record.*\?\? null/)
+  })
+
+  it('names the results that a side may have', async () => {
+    expect(await messageOf('flag', await file('flag.csv', 'id,k\nl,1\n'))).to.match(
+      /flag\.csv:2: .*must return a string.*got false/,
+    )
   })
 
   it('refuses to match records by the text of a missing value', async () => {

@@ -54,6 +54,10 @@ describe('CSV with an unusual header or row', () => {
     ['two separators', 'a;b, kg\nx;1,5\n', /^file:1: .*";" and ",".*`separator`/, [{ separator: ';' }, 1]],
     ['a rare separator', 'name^city\nAnn^Rome\n', /^file:1: .*also the separator "\^"/, [{ separator: '^' }, 1]],
     ['a total', `${sales}Total,,42\n`, /^file:4: .*a total.*`keepRows: \['totals'\]`/, [keep('totals'), 3], [skip, 2]],
+    ['a subtotal', `${sales}DE Total,,42\nTotal Recall,film,1\n`, /^file:4: .*a total/, [keep('totals'), 4], [skip, 3]],
+    ['a total with a longer label', `${sales}TOTAL (2 rows),,42\n`, /^file:4: .*a total/],
+    ['a total in German', `${sales}Gesamtergebnis,,42\n`, /^file:4: .*a total/],
+    ['a subtotal in two columns', 'country,amount\nDE,1\nDE Total,1\n', /^file:3: .*a total/],
     ['a total in the second column', `${sales},Sum:,42\n`, /^file:4: .*a total/],
     [
       'a footer',
