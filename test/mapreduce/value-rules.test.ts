@@ -25,7 +25,7 @@ const slips: Record<string, [definition: string, message: RegExp]> = {
     `map({ key, value }, { emit }) {
       if (!(globalThis.seen ??= new Set()).has(key) && seen.add(key)) emit(value.customer, value.rate)
     }, ${sum}`,
-    /orders\/2.*is undefined.*after 4 attempts/,
+    /orders\/2.*is undefined.*after 2 attempts/,
   ],
   result: [`${amounts}, reduce: (_key, all) => ({ mean: all.sum / all.length })`, /key "ada".*value\.mean .* is NaN/],
   emitted: [`${amounts}, reduce: (key, all, { emit }) => emit(key, all.total)`, /key "ada".*is undefined/],
@@ -80,7 +80,7 @@ describe('the rules about the values of a job', () => {
     it(`the slip "${job}" fails with its record or key, and leaves the view as it was`, async () => {
       const totals = own.store.kv.view(`${job}/`)
       await totals.put('ada', 42)
-      const error = await failureOf(run(job, { output: toKv(totals, { mode: 'replace' }), reducers: 1 }))
+      const error = await failureOf(run(job, { output: toKv(totals, { mode: 'replace' }), maxAttempts: 2 }))
       expect(error).to.include({ code: 'TASK_FAILED' }).and.have.property('message').that.matches(message)
       expect((await totals.get('ada'))?.value).to.equal(42)
     })
