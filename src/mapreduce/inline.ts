@@ -9,7 +9,7 @@ import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { bytesToValue } from '../base/values/value-codec.js'
 import { yieldTick } from '../base/waiting.js'
-import { builtInJobs } from './api/built-in-jobs.js'
+import { isBuiltIn } from './api/built-in-jobs.js'
 import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
@@ -88,9 +88,8 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     const waiting: Split[] = [...plan.splits]
     const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
     // A built-in job keeps nothing of its input, and a new buffer for each split would cause full garbage collections.
-    const isBuiltIn = context.jobs[first.job.name]?.href === builtInJobs[first.job.name]?.href
     const longest = waiting.reduce((most, split) => Math.max(most, split.kind === 'held' ? split.length : 0), 0)
-    const spare = isBuiltIn ? new Uint8Array(longest) : undefined
+    const spare = isBuiltIn(first.job.name, context.jobs[first.job.name]?.href) ? new Uint8Array(longest) : undefined
     const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
       const { bytes, next } = await readSplit(split, { ...context, snapshot: plan!.snapshot }, signal, spare)
       const stage = stages[stageOf(split)]!

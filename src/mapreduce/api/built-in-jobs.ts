@@ -15,3 +15,6 @@ const jobs = {
 export type ReadyJobName = keyof typeof jobs
 
 export const builtInJobs: Readonly<Record<string, URL>> = jobs
+
+/** Whether this is the URL of the built-in job with this name, and not that of an application's job. */
+export const isBuiltIn = (name: string, url: string | undefined): boolean => builtInJobs[name]?.href === url

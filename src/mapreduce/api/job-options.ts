@@ -105,7 +105,7 @@ export interface Stage {
   readonly params: Uint8Array
   readonly reducers: number
   /** Whether the caller has named no number, so that `reducers` is only an upper bound (plan/reduce-tasks.ts). */
-  readonly isSized?: boolean
+  readonly hasDefaultReducers?: boolean
 }
 
 /** The validated options, with defaults applied. */
@@ -161,7 +161,7 @@ function checkStage({ job, params: value, reducers }: FromJobOptions<string>): S
     job,
     params,
     reducers: checkInteger('reducers', reducers, 8, 1, limits.maxReducers),
-    isSized: reducers === undefined,
+    hasDefaultReducers: reducers === undefined,
   }
 }
 

@@ -234,9 +234,9 @@ export class WorkerNodes {
     if (this.#description !== undefined) return isDeepStrictEqual(description, this.#description)
     const { record } = this.#options
     const { version } = description
-    // A journal without a version is from a release that recorded none.
-    if (version !== record?.history.version && (record?.history.version ?? record?.journal[0]) !== undefined)
-      return false
+    // Releases up to 0.2.0 recorded a journal but no version, which no node's version can equal.
+    const hasBegun = record !== undefined && (record.history.version !== undefined || record.journal.length > 0)
+    if (hasBegun && version !== record.history.version) return false
     this.#description = description
     record?.note({ version })
     return true

@@ -149,7 +149,7 @@ function withDialect(sample: Buffer, standard: CsvLayout, options: CsvOptions): 
   if (!sample.includes('"')) return { ...standard, doubtsQuotes }
   const { isComplete, needsQuotes } = survey(sample, standard)
   const others: CsvLayout[] = []
-  // MySQL writes a backslash before a quote too, but only it writes one before a line break.
+  // Spark and MySQL both escape quotes with a backslash. A backslash before a line break rules Spark out.
   if (options.escape === undefined && sample.includes('\\"') && !sample.includes('\\\n'))
     others.push({ ...standard, escape: '\\' })
   // Programs that write commas or semicolons quote their cells, because these characters are common in text.

@@ -104,7 +104,7 @@ export class RowParser {
       at = startsWithQuote ? this.#parseQuoted(at) : this.#parseUnquoted(at, at, 0)
       if (at >= length || classes[bytes[at]!] !== separatorMark) break
     }
-    // A program that writes \r\n through a text stream of Windows gets \r\r\n, which is not an empty row.
+    // On Windows, text mode turns a program's \r\n into \r\r\n. That is one line ending, and not an empty row.
     if (at + 2 < length && bytes[at] === 13 && bytes[at + 1] === 13 && bytes[at + 2] === 10) at++
     const isCrLf = at + 1 < length && bytes[at] === 13 && bytes[at + 1] === 10
     this.end = Math.min(isCrLf ? at + 2 : at + 1, length)

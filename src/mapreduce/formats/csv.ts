@@ -176,7 +176,7 @@ class RowValues {
   readonly #mapCells: MapCells | undefined
   #matcher: CellMatcher | undefined
   /** Whether an empty row has come since the last record. */
-  #isDetached = false
+  #followsEmptyRow = false
 
   constructor(entry: Entry, layout: CsvLayout, mapCells: MapCells | undefined) {
     this.#entry = entry
@@ -215,7 +215,7 @@ class RowValues {
   /** Passes rows on without creating records, while `valueOf` would have nothing to report. Returns where it stopped. */
   passAsCells(from: number): number {
     const { text, records } = this.#entry
-    if (this.#mapCells === undefined || records === 0 || this.#isDetached) return from
+    if (this.#mapCells === undefined || records === 0 || this.#followsEmptyRow) return from
     this.#matcher ??= new CellMatcher(text, this.#layout, this.#layout.header.length)
     let start = from
     while (start < text.length && this.#passRow(this.#matcher, start)) start = this.#matcher.end
@@ -246,9 +246,9 @@ class RowValues {
   valueOf(row: RowParser): Record<string, string> | undefined {
     const { header, extraCells } = this.#layout
     const first = row.cell(0)
-    const isRegular = row.count === header.length && !this.#isDetached && this.#isOrdinary(first)
+    const isRegular = row.count === header.length && !this.#followsEmptyRow && this.#isOrdinary(first)
     if (!isRegular && !this.#admits(row)) return undefined
-    this.#isDetached = false
+    this.#followsEmptyRow = false
     const value: Record<string, string> = {}
     const names = this.#names
     for (const index of this.#columns) {
@@ -281,7 +281,7 @@ class RowValues {
     if (isTotal(label, row) && !this.#admitsAs('totals', 'the row looks like a total of other rows')) return false
     if (isShort) return this.#admitsAs('short', `the row has only ${row.count} of the header's ${header.length} cells`)
     // A spreadsheet pads a note below the table with empty cells.
-    if (this.#isDetached && header.length > 1 && !row.hasContent(1))
+    if (this.#followsEmptyRow && header.length > 1 && !row.hasContent(1))
       return this.#admitsAs('short', 'the row looks like a note, because it has one cell and follows an empty row')
     return true
   }
@@ -294,7 +294,7 @@ class RowValues {
     if (row.count >= header.length && ((isBlank && row.hasQuotes) || this.#keeps('empty'))) return true
     if (header.length === 1)
       return this.#admitsAs('empty', 'in a table of one column, this line may be a missing value')
-    this.#isDetached ||= isBlank && !row.hasQuotes
+    this.#followsEmptyRow ||= isBlank && !row.hasQuotes
     return false
   }
 

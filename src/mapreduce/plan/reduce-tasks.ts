@@ -10,7 +10,7 @@ import { type CheckedOptions, stagesOf } from '../api/job-options.js'
 export type ReducerCounts = readonly (number | undefined)[]
 
 export const countsOf = (job: CheckedOptions): ReducerCounts =>
-  stagesOf(job).map(({ reducers, isSized }) => (isSized ? undefined : reducers))
+  stagesOf(job).map(({ reducers, hasDefaultReducers }) => (hasDefaultReducers ? undefined : reducers))
 
 /** Returns the job with these numbers, as a record or a client has passed them on. */
 export function withCounts(job: CheckedOptions, counts: ReducerCounts | undefined): CheckedOptions {
@@ -18,7 +18,7 @@ export function withCounts(job: CheckedOptions, counts: ReducerCounts | undefine
   const stages = stagesOf(job).map((stage, at) => ({
     ...stage,
     reducers: counts[at] ?? stage.reducers,
-    isSized: counts[at] === undefined,
+    hasDefaultReducers: counts[at] === undefined,
   }))
   return { ...job, ...stages.pop(), before: stages }
 }
@@ -26,8 +26,8 @@ export function withCounts(job: CheckedOptions, counts: ReducerCounts | undefine
 /** In a chain, each part of a job is one map task of the next. */
 export function chooseCounts(job: CheckedOptions, inputSplits: number): number[] {
   let maps = Math.max(1, inputSplits)
-  return stagesOf(job).map(({ reducers, isSized }) => {
-    maps = isSized ? Math.min(reducers, maps) : reducers
+  return stagesOf(job).map(({ reducers, hasDefaultReducers }) => {
+    maps = hasDefaultReducers ? Math.min(reducers, maps) : reducers
     return maps
   })
 }

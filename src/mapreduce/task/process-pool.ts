@@ -20,10 +20,10 @@ import { detached } from '../../base/detached.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
-import { builtInJobs } from '../api/built-in-jobs.js'
+import { isBuiltIn } from '../api/built-in-jobs.js'
 import { jobChangedCode } from '../api/errors.js'
 import type { ProcessRequest } from './process-main.js'
-import type { JobReference, Task, TaskResponse } from './run-task.js'
+import type { Task, TaskResponse } from './run-task.js'
 import { cannotStart, TaskProcess } from './task-process.js'
 
 export interface ProcessPoolOptions {
@@ -48,8 +48,6 @@ export const loadTimeoutMs = 30_000
 const idleMs = 10_000
 /** The memory of Node.js itself, and of buffers that are garbage but have not been collected yet. */
 const baseResidentBytes = 256 * 2 ** 20
-
-const isBuiltIn = ({ name, url }: JobReference): boolean => builtInJobs[name]?.href === url
 
 export class ProcessPool {
   readonly #options: ProcessPoolOptions
@@ -123,7 +121,8 @@ export class ProcessPool {
       signal.throwIfAborted()
       if (response?.kind === 'failed') {
         const hasChanged = response.failure.code === jobChangedCode
-        if (hasChanged || !isBuiltIn(task.job) || (task.kind === 'chained' && !isBuiltIn(task.before.job))) child.kill()
+        const jobs = task.kind === 'chained' ? [task.job, task.before.job] : [task.job]
+        if (hasChanged || jobs.some(({ name, url }) => !isBuiltIn(name, url))) child.kill()
         // A new process loads the files as they are now.
         if (hasChanged && mayBeOutdated) return this.#runInProcess(task, { timeoutMs, signal, isTraced })
       }

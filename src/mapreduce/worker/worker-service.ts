@@ -22,7 +22,7 @@ import { valueToBytes } from '../../base/values/value-codec.js'
 import { pause } from '../../base/waiting.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
-import { builtInJobs } from '../api/built-in-jobs.js'
+import { isBuiltIn } from '../api/built-in-jobs.js'
 import { jobChangedCode } from '../api/errors.js'
 import { limits } from '../api/limits.js'
 import { discardDeadOutput } from '../output/output-lock.js'
@@ -97,7 +97,7 @@ export class WorkerService {
     messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload)))
     messenger.handle(Method.origins, (_from, payload) => {
       const { jobs } = originsRequest.decode(payload)
-      const replaced = jobs.filter((name) => options.jobs[name]?.href !== builtInJobs[name]?.href)
+      const replaced = jobs.filter((name) => !isBuiltIn(name, options.jobs[name]?.href))
       return originsReply.encode({ runsTasks: options.workers > 0, replaced })
     })
     messenger.handle(Method.task, async (from, payload) => {

@@ -235,7 +235,7 @@ function unquotedOrder(
 ): ((cell: string, reader: NumberColumn) => number | undefined) | undefined {
   if (plainNumber.test(operand))
     return isEquality ? undefined : (cell) => (plainNumber.test(cell) ? Number(cell) - Number(operand) : undefined)
-  // In SQL too, a quoted date does not equal the times of that day.
+  // As in SQL, a quoted date does not equal the times of that day.
   if (!isTime(operand) || (isEquality && !operand.includes(':'))) return undefined
   const orderOf = timeOrder(operand)
   return (cell, reader) => {
