@@ -20,10 +20,10 @@ import { hasShard } from '../engine/machine/moves.js'
 import type { HeldState } from '../engine/raft-snapshots.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import { isRestoring } from '../engine/service/restore-gate.js'
-import type { Ownership } from '../engine/service/shard-gate.js'
 import { checkSpace, type GroupSpace } from '../engine/service/space-gate.js'
 import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../kv/codec/command.js'
+import type { Ownership } from '../kv/codec/ownership.js'
 import {
   isRestoreEntry,
   needsSpace,

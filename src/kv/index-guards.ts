@@ -7,7 +7,6 @@
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
 import { getOrCreate } from '../base/get-or-create.js'
-import type { WaitOptions } from './kv.js'
 
 /** The protocol version from which replicas keep guards, and clients have their puts checked. */
 export const guardProtocolVersion = 5
@@ -18,16 +17,6 @@ export interface IndexGuard {
   /** The highest revision of the view's catalog for which the guard has been set. */
   readonly revision: number
 }
-
-/** The name of a store's getter for its `GuardBackend`. */
-export const guardBackend = Symbol('guard backend')
-
-/** Sets or lifts a guard in every shard that can hold keys of its view. */
-export type GuardBackend = (guard: IndexGuard, isSet: boolean, wait: WaitOptions) => Promise<unknown>
-
-/** Returns undefined while the store's cluster is below `guardProtocolVersion`. */
-export const guardsOf = (store: object): GuardBackend | undefined =>
-  (store as { readonly [guardBackend]?: GuardBackend })[guardBackend]
 
 /** A set of guards in which the time to look up a key does not depend on their number. */
 export class GuardSet<Guard extends IndexGuard = IndexGuard> {

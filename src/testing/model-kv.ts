@@ -47,7 +47,7 @@ import {
   type WatchRequest,
   type WatchSection,
 } from '../kv/codec/watch-protocol.js'
-import { type GuardBackend, guardBackend } from '../kv/index-guards.js'
+import { type GuardBackend, guardBackend } from '../kv/guard-backend.js'
 import type {
   BatchOperation,
   BatchResult,

@@ -16,8 +16,9 @@ import {
 } from '../../kv/codec/archive-protocol.js'
 import { ReplyStatus, type RequestHead } from '../../kv/codec/kv-protocol.js'
 import { replyCorrupt } from './corrupt-replica.js'
-import { emptyBody, type ReplyTo, refuse } from './replies.js'
+import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import type { WatchService } from './watch-service.js'
 

@@ -4,7 +4,6 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { CorruptionError } from '../../base/errors.js'
 import { type CommandInBatch, CommandType, readLeaseAction } from '../../kv/codec/command.js'
 import { partsOf, readStep } from '../../kv/codec/commit-step.js'
 import { LeaseAction } from '../../kv/codec/expiry.js'
@@ -13,6 +12,7 @@ import { readTransaction } from '../../kv/codec/transaction.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 import { encodeUnreadable, ReplyCause, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import { readOrReport } from './served-replica.js'
 
 /** Whether a replica runs, and its state may be used to respond to others. */
 export function isServing({ stopped, corruption }: Pick<ServedReplica, 'stopped' | 'corruption'>): boolean {
@@ -31,17 +31,6 @@ export function isFit({ corruption }: ServedReplica, isStaleRead: boolean): bool
 export function replyCorrupt({ corruption }: ServedReplica, reply: ReplyTo, part?: number): void {
   if (corruption?.isLastCopy) reply(ReplyStatus.stopped, encodeUnreadable(corruption.error, part))
   else reply(ReplyStatus.stopped, Uint8Array.of(ReplyCause.corrupt))
-}
-
-/** Returns the result of `read`. If the state is corrupt, it reports that and returns null. */
-export function readOrReport<Result>(replica: ServedReplica, read: () => Result): Result | null {
-  try {
-    return read()
-  } catch (error) {
-    if (!(error instanceof CorruptionError)) throw error
-    replica.reportCorruption(error)
-    return null
-  }
 }
 
 /**

@@ -24,17 +24,18 @@ import { yieldTick } from '../../base/waiting.js'
 import { BarrierAction, encodeBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../../kv/codec/command.js'
 import { type ExpiryItem, ExpiryKind, isExpired } from '../../kv/codec/expiry-entry.js'
+import type { TransactionRecovery } from '../../kv/codec/unfinished-transactions.js'
 import { accessOf } from '../../kv/footprint.js'
 import { readDeadline } from '../machine/expiry-index.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
-import type { CommitRecord, PreparedPart } from '../machine/records/transactions-record.js'
 import type { Contention } from './contention.js'
-import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
+import { isServing, readLeaseValues } from './corrupt-replica.js'
 import type { HistoryReaders } from './history-readers.js'
 import type { IndexExpiry } from './index-expiry.js'
 import { proposeExpiry } from './proposals.js'
 import type { ServedReplica } from './served-replica.js'
+import { readOrReport } from './served-replica.js'
 
 /** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
 const checkIntervalMs = 500
@@ -69,12 +70,6 @@ export interface ExpiryServiceOptions {
   readonly indexes?: IndexExpiry
   /** Without them, the backlog of the watch history is never released. */
   readonly historyReaders?: HistoryReaders
-}
-
-/** Finishes transactions in the background. It is told of each one repeatedly, until that is gone. */
-export interface TransactionRecovery {
-  recoverPart(shard: number, part: PreparedPart): void
-  recoverCommit(home: number, commit: CommitRecord): void
 }
 
 /** The state of the searches for one replica during one term as leader. */

@@ -21,8 +21,9 @@ import {
   readPinStep,
 } from '../../kv/codec/pin-protocol.js'
 import { maxPins } from '../machine/pins/pins.js'
-import { type ReplyTo, refuse } from './replies.js'
+import type { ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import type { WatchService } from './watch-service.js'
 

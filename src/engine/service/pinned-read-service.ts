@@ -18,10 +18,11 @@ import {
 import { encloses, textRangeOf } from '../../kv/footprint.js'
 import { PinnedReader } from '../machine/pinned-reader.js'
 import type { Pin } from '../machine/pins/pin.js'
-import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
+import { isServing, replyCorrupt } from './corrupt-replica.js'
 import { emptyBody, maxReadReplyBytes, type ReplyTo } from './replies.js'
 import type { ScanService } from './scan-service.js'
 import type { ServedReplica } from './served-replica.js'
+import { readOrReport } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 export class PinnedReadService {

@@ -16,8 +16,8 @@ import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entr
 import { isRestoreEntry } from '../../kv/codec/restore-entry.js'
 import { contains, type RangeRead } from '../../kv/footprint.js'
 import { isRevocation } from '../machine/transactions/key-locks.js'
-import { readOrReport } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'
+import { readOrReport } from './served-replica.js'
 
 /** A key, the keys that a lease has when it ends, or null for any key. */
 type PendingWrite = string | { readonly shard: number; readonly lease: string } | null

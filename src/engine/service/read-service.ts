@@ -21,9 +21,10 @@ import {
 import { encodeVerdict, readValidation } from '../../kv/codec/transaction-protocol.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { firstLock } from './contention.js'
-import { readOrReport, replyCorrupt } from './corrupt-replica.js'
-import { encodeLocked, maxReadReplyBytes, type ReplyTo, refuse } from './replies.js'
+import { replyCorrupt } from './corrupt-replica.js'
+import { encodeLocked, maxReadReplyBytes, type ReplyTo } from './replies.js'
 import type { ReadReply, ServedReplica } from './served-replica.js'
+import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 /** The total size of responses that were read speculatively, before leadership was confirmed. */

@@ -1,10 +1,8 @@
-/** The replies that the parts of KvService share, and the causes that a refusal may carry. */
+/** The replies to KV requests: their limits, and the causes that a refusal may carry. */
 
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Refusal } from '../../kv/codec/kv-protocol.js'
-import { encodePartIndexes, ReplyStatus } from '../../kv/codec/kv-protocol.js'
-import type { ServedReplica } from './served-replica.js'
+import { encodePartIndexes, type ReplyStatus } from '../../kv/codec/kv-protocol.js'
 
 /** The payload that follows the status of a reply. A large one is written by a function, which saves a buffer. */
 export type ReplyBody = Uint8Array | ((writer: Writer) => Writer)
@@ -21,21 +19,6 @@ export const maxReadReplyBytes = 1024 * 1024
  */
 export const noSpacePrefix = 'NO_SPACE: '
 export const emptyBody = new Uint8Array(0)
-
-export function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo): void {
-  switch (refusal) {
-    case 'not-leader':
-      return reply(ReplyStatus.notLeader, Buffer.from(replica.leaderNode))
-    case 'overloaded':
-      return reply(ReplyStatus.overloaded, emptyBody)
-    case 'lost':
-      return reply(ReplyStatus.lost, emptyBody)
-    case 'stopped':
-      return reply(ReplyStatus.stopped, emptyBody)
-    default:
-      refusal satisfies never
-  }
-}
 
 /**
  * The optional payload of the replies `overloaded`, `stopped` and `wrongGroup`: one byte that says why the node did not

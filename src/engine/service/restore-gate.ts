@@ -4,16 +4,10 @@
  * Invariant: in a cluster that was bootstrapped from a backup, a data group serves nothing before its restore has
  * ended. The first cluster map says so already, so there is no moment at which the empty group serves.
  */
-import { metaGroup } from '../../kv/codec/command.js'
-import type { ServedReplica } from './served-replica.js'
 
-/** The restore with which a cluster starts, as its map records it. */
-export interface InitialRestore {
-  /** The id of the backup, in hexadecimal. */
-  readonly backupId: string
-  /** Whether the restore has ended in all groups. */
-  readonly isDone: boolean
-}
+import { metaGroup } from '../../kv/codec/command.js'
+import type { InitialRestore } from '../../kv/codec/ownership.js'
+import type { ServedReplica } from './served-replica.js'
 
 /** @internal Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
 export function isRestoring(

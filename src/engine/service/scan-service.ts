@@ -23,8 +23,9 @@ import { servedShards } from '../machine/records/shard-ownership.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
 import { replyCorrupt } from './corrupt-replica.js'
 import { type ReadService, trackWrites } from './read-service.js'
-import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
+import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 /** The number of pages that are read at once. Further scans wait, up to `maxWaitingScans`, and then are refused. */

@@ -1,14 +1,15 @@
 /**
  * ServedReplica is what KvService needs from a replica: a way to propose entries, and a state to read. It is
  * implemented by the member of a Raft group (replica.ts) and by the local store's replica, which has neither a log nor
- * peers (local-replica.ts). This file contains only types.
+ * peers (local-replica.ts).
  */
 
-import type { CorruptionError } from '../../base/errors.js'
+import { CorruptionError } from '../../base/errors.js'
 import type { CommandResult } from '../../kv/codec/command.js'
-import type { Refusal } from '../../kv/codec/kv-protocol.js'
+import { type Refusal, ReplyStatus } from '../../kv/codec/kv-protocol.js'
 import type { Assent, LeadershipEvidence } from '../../raft/types.js'
 import type { KvMachine } from '../machine/kv-machine.js'
+import { emptyBody, type ReplyTo } from './replies.js'
 
 export type WriteReply = (results: readonly CommandResult[] | null, refusal: Refusal | null) => void
 /**
@@ -76,4 +77,30 @@ export interface ServedReplica {
 /** Looks up the replicas of a node. */
 export interface ReplicaSource {
   replica(group: number): ServedReplica | undefined
+}
+
+/** Returns the result of `read`. If the state is corrupt, it reports that and returns null. */
+export function readOrReport<Result>(replica: ServedReplica, read: () => Result): Result | null {
+  try {
+    return read()
+  } catch (error) {
+    if (!(error instanceof CorruptionError)) throw error
+    replica.reportCorruption(error)
+    return null
+  }
+}
+
+export function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo): void {
+  switch (refusal) {
+    case 'not-leader':
+      return reply(ReplyStatus.notLeader, Buffer.from(replica.leaderNode))
+    case 'overloaded':
+      return reply(ReplyStatus.overloaded, emptyBody)
+    case 'lost':
+      return reply(ReplyStatus.lost, emptyBody)
+    case 'stopped':
+      return reply(ReplyStatus.stopped, emptyBody)
+    default:
+      refusal satisfies never
+  }
 }

@@ -16,29 +16,13 @@ import {
   type ShardOwners,
   writeOwners,
 } from '../../kv/codec/kv-protocol.js'
+import type { Ownership } from '../../kv/codec/ownership.js'
 import type { Limits } from '../../kv/limits.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { Contention } from './contention.js'
-import { emptyBody, type ReplyTo, refuse } from './replies.js'
-import type { InitialRestore } from './restore-gate.js'
+import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
-
-/** What the service needs from the cluster map. */
-export interface Ownership {
-  /** The protocol version that may be written and sent (base/protocol.ts). */
-  readonly protocolVersion: number
-  readonly shards: number
-  /** Set if the cluster was bootstrapped from a backup. */
-  readonly restore?: InitialRestore | undefined
-  /** Returns the group to which a shard was assigned at bootstrap. That group owns it until its log says otherwise. */
-  groupOf(shard: number): number
-  /** Returns the shards that were assigned to a group at bootstrap. */
-  shardsOf(group: number): readonly number[]
-  /**
-   * Returns a shard's current owner, as far as the map knows. If this method is absent, the initial assignment is used.
-   */
-  ownerOf?(shard: number): ShardOwner
-}
+import { refuse } from './served-replica.js'
 
 /** What the parts of KvService share. */
 export interface ServiceContext {

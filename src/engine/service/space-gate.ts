@@ -11,11 +11,11 @@
 import { NoSpaceError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CommandInBatch } from '../../kv/codec/command.js'
+import type { Ownership } from '../../kv/codec/ownership.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
-import { readOrReport } from './corrupt-replica.js'
 import { ReserveBudget } from './reserve-budget.js'
 import type { ServedReplica } from './served-replica.js'
-import type { Ownership } from './shard-gate.js'
+import { readOrReport } from './served-replica.js'
 import type { Headroom } from './space-monitor.js'
 import { type Growth, growthOf } from './write-growth.js'
 

@@ -27,10 +27,11 @@ import {
   type WatchSection,
 } from '../../kv/codec/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
-import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
+import { isServing, replyCorrupt } from './corrupt-replica.js'
 import { HistoryReaders } from './history-readers.js'
-import { emptyBody, type ReplyTo, refuse } from './replies.js'
+import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 export interface WatchLimits {

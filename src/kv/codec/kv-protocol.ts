@@ -10,7 +10,6 @@ import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { incarnationOf, memberId, type NodeId } from '../../base/node-id.js'
 import type { Assent } from '../../raft/types.js'
-import type { ReadConsistency } from '../kv.js'
 import { type CommandResult, readResult, writeResult } from './command.js'
 
 /**
@@ -69,10 +68,7 @@ export type ReplyStatus = (typeof ReplyStatus)[keyof typeof ReplyStatus]
 export type Refusal = 'not-leader' | 'overloaded' | 'lost' | 'stopped'
 
 /** `tracked` is the linearizable read of a transaction, after which the leader notes writes for its validation. */
-export const Consistency = { linearizable: 0, lease: 1, stale: 2, tracked: 3 } as const satisfies Record<
-  ReadConsistency | 'tracked',
-  number
->
+export const Consistency = { linearizable: 0, lease: 1, stale: 2, tracked: 3 } as const
 export type Consistency = (typeof Consistency)[keyof typeof Consistency]
 const withAssent = 64
 const withExpiry = 128

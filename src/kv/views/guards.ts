@@ -10,7 +10,8 @@
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
-import { guardsOf, type IndexGuard } from '../index-guards.js'
+import { guardsOf } from '../guard-backend.js'
+import type { IndexGuard } from '../index-guards.js'
 import type { KV, WaitOptions } from '../kv.js'
 import {
   type Catalog,

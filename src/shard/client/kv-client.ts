@@ -15,7 +15,6 @@ import { publicMethods } from '../../base/public-calls.js'
 import { setRuntimeOf } from '../../base/runtime.js'
 import { closingSignals } from '../../base/signals.js'
 import { workOf } from '../../base/store-work.js'
-import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
@@ -37,7 +36,9 @@ import type { ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import { runProtocolVersion } from '../../kv/codec/run-entry.js'
 import { readStepResults, type Step, StepKind, type StepResult } from '../../kv/codec/transaction.js'
-import { type GuardBackend, guardBackend, guardProtocolVersion } from '../../kv/index-guards.js'
+import type { TransactionRecovery } from '../../kv/codec/unfinished-transactions.js'
+import { type GuardBackend, guardBackend } from '../../kv/guard-backend.js'
+import { guardProtocolVersion } from '../../kv/index-guards.js'
 import type {
   BatchOperation,
   BatchResult,

@@ -9,7 +9,6 @@
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { KvService } from '../../engine/service/kv-service.js'
 import {
   Consistency,
   expiryReadVersion,
@@ -18,10 +17,21 @@ import {
   RequestKind,
   writeRequestHead,
 } from '../../kv/codec/kv-protocol.js'
+import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger-types.js'
 import type { Address } from '../../transport/transport.js'
 import type { Router } from '../router.js'
 import { firstProbeId, type LinkListener, Links } from './links.js'
+
+/** The KV service of the client's own node, which is called without the messenger. */
+export interface OwnService {
+  /** Replies at once or later, and never throws. */
+  handle(head: RequestHead, payload: Uint8Array, reply: (status: ReplyStatus, body: Uint8Array) => void): void
+  /** Returns the local replica's confirmation of its term, for a read that another node serves as the leader. */
+  assent(group: number): Assent | undefined
+  /** Returns a group's log time if this node is its leader and has applied its log. */
+  timeMs(group: number): number | undefined
+}
 
 /**
  * Receives a reply, and returns whether the request was its own. `from` is empty for this node's own service. Throws
@@ -50,7 +60,7 @@ export interface DirectChannelOptions {
   readonly messenger: MessengerFace
   readonly router: Router
   /** This node's own KV service. Null for a client without data. */
-  readonly local: { readonly nodeId: NodeId; readonly service: KvService } | null
+  readonly local: { readonly nodeId: NodeId; readonly service: OwnService } | null
 }
 
 /** A probe names a group that does not exist, so that a node of any release refuses it at once. */

@@ -8,7 +8,6 @@ import { CorruptionError } from '../../../src/base/errors.js'
 import { afterTick, systemRuntime } from '../../../src/base/runtime.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
-import type { Ownership } from '../../../src/engine/service/shard-gate.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
 import { CommandType, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
@@ -25,6 +24,7 @@ import {
   writeRequestHead,
   writeScanRequest,
 } from '../../../src/kv/codec/kv-protocol.js'
+import type { Ownership } from '../../../src/kv/codec/ownership.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import type { LeadershipEvidence } from '../../../src/raft/types.js'

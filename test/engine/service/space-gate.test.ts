@@ -1,8 +1,8 @@
 /** Tests how SpaceGate limits the bytes in flight. test/node/space covers its refusals. */
 import { expect } from 'chai'
 import type { ServedReplica } from '../../../src/engine/service/served-replica.js'
-import type { Ownership } from '../../../src/engine/service/shard-gate.js'
 import { SpaceGate } from '../../../src/engine/service/space-gate.js'
+import type { Ownership } from '../../../src/kv/codec/ownership.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
 describe('SpaceGate', () => {

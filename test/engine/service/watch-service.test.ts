@@ -10,9 +10,9 @@ import type { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
-import type { Ownership } from '../../../src/engine/service/shard-gate.js'
 import { stampEntry } from '../../../src/kv/codec/command.js'
 import { ReplyStatus, RequestKind } from '../../../src/kv/codec/kv-protocol.js'
+import type { Ownership } from '../../../src/kv/codec/ownership.js'
 import {
   readOldest,
   readWatchPage,

@@ -8,7 +8,7 @@ import { encodeStep, type Step, StepAction } from '../../../src/kv/codec/commit-
 import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
 import { encodeReservation, encodeValidation } from '../../../src/kv/codec/transaction-protocol.js'
 import type { Footprint } from '../../../src/kv/footprint.js'
-import { guardsOf } from '../../../src/kv/index-guards.js'
+import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { failureOf } from './support.js'

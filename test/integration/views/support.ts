@@ -3,7 +3,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { openLocal, type Store } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/index-guards.js'
+import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { TestCluster } from '../../support/cluster.js'
 import { collect } from '../transactions/support.js'
 

@@ -5,7 +5,7 @@
 import { Writable } from 'node:stream'
 import { Seams } from '../../../sim/nodes/seams.js'
 import type { Node } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/index-guards.js'
+import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { Router } from '../../../src/shard/router.js'
 import type { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'

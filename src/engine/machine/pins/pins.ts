@@ -11,8 +11,9 @@
 
 import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
 import { PinAction, PinPurpose, type PinStep, pinGraceMs } from '../../../kv/codec/pin-protocol.js'
+import type { PreparedPart } from '../../../kv/codec/unfinished-transactions.js'
 import { LogClock } from '../log-clock.js'
-import type { PreparedPart, TransactionsRecord } from '../records/transactions-record.js'
+import type { TransactionsRecord } from '../records/transactions-record.js'
 import type { ValueRecord } from '../records/value-record.js'
 import type { ShardStates } from '../shard-states.js'
 import { type OldVersion, type OldVersions, Pin, PinPoint, shortIdOf } from './pin.js'

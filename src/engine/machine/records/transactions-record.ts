@@ -3,6 +3,7 @@
  * home, and its generation. It is one record, so that the shard's locks can be rebuilt with one synchronous read. It
  * names shards and never groups, so it stays valid when it moves with its shard.
  */
+
 import type { Reader, Writer } from '../../../base/codec.js'
 import {
   readFootprint,
@@ -12,25 +13,9 @@ import {
   writeFootprint,
   writeNumbers,
 } from '../../../kv/codec/commit-step.js'
+import type { CommitRecord, PreparedPart } from '../../../kv/codec/unfinished-transactions.js'
 import type { Footprint } from '../../../kv/footprint.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
-
-/** The part of a transaction that a shard has voted for. It locks its keys and ranges until it is resolved. */
-export interface PreparedPart extends Footprint {
-  readonly id: string
-  readonly home: number
-  readonly generation: number
-  /** The shard's time from which its leader asks the home for the decision. */
-  readonly dueMs: number
-}
-
-/** The decision to commit a transaction whose prepared parts may not all be resolved yet. */
-export interface CommitRecord {
-  readonly id: string
-  readonly shards: readonly number[]
-  /** The shard's time from which its leader resolves the parts. */
-  readonly dueMs: number
-}
 
 const entryBytes = 96
 

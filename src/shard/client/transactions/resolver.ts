@@ -11,9 +11,8 @@
 import { inBackground } from '../../../base/background.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import type { CommitRecord, PreparedPart } from '../../../engine/machine/records/transactions-record.js'
-import type { TransactionRecovery } from '../../../engine/service/expiry.js'
 import { StepAction, StepOutcome } from '../../../kv/codec/commit-step.js'
+import type { CommitRecord, PreparedPart, TransactionRecovery } from '../../../kv/codec/unfinished-transactions.js'
 import type { TransactionRequests } from './requests.js'
 
 /** Commit records are forgotten together after this time, so that a transaction costs one command less. */
