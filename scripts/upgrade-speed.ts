@@ -12,7 +12,7 @@ import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { openLocal } from '../src/index.js'
-import { shardOf } from '../src/kv/sharding.js'
+import { shardOf } from '../src/protocol/keys/sharding.js'
 import { withLevel } from '../test/support/legacy-records.js'
 
 const shards = 64

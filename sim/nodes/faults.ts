@@ -9,8 +9,8 @@
  */
 import { RefusedError } from '../../src/base/errors.js'
 import type { Replica } from '../../src/engine/replica.js'
-import { metaGroup } from '../../src/kv/codec/command.js'
-import { shardOf } from '../../src/kv/sharding.js'
+import { metaGroup } from '../../src/protocol/entries/command.js'
+import { shardOf } from '../../src/protocol/keys/sharding.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { NodeInvariants } from './checks/checker.js'
 import type { StateDamage } from './checks/state-damage.js'

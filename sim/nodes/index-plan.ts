@@ -1,5 +1,5 @@
 /** The part of a plan that writes views with indexes, with and without maintaining them, and builds and drops those. */
-import { indexPrefix } from '../../src/kv/reserved-keys.js'
+import { indexPrefix } from '../../src/protocol/keys/reserved-keys.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 
 /** These keys sort before those of the plain workload, so its scans do not see them. */

@@ -4,7 +4,7 @@
  * Invariant: a fault's random choices depend only on its `amount`, so shrinking a plan does not change them.
  */
 import { Reader } from '../../src/base/codec.js'
-import { readRequestHead } from '../../src/kv/codec/kv-protocol.js'
+import { readRequestHead } from '../../src/protocol/messages/kv-protocol.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { Channel, Messenger } from '../../src/transport/rpc/messenger.js'
 import type { SimulatedNetwork } from './network.js'

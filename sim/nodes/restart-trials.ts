@@ -7,7 +7,7 @@
  * never from anything that the product reports about its health.
  */
 import { type MemberId, nodeOf } from '../../src/base/node-id.js'
-import { metaGroup } from '../../src/kv/codec/command.js'
+import { metaGroup } from '../../src/protocol/entries/command.js'
 import { notReadyReasons } from '../../src/status/findings.js'
 import { describeCluster } from './describe-cluster.js'
 import type { FaultTargets } from './faults.js'

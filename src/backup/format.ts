@@ -10,8 +10,8 @@
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../base/codec.js'
 import { CorruptionError, messageOf, RefusedError } from '../base/errors.js'
-import { backupIdBytes } from '../kv/codec/restore-entry.js'
-import { minSavedEntryBytes, readSavedEntry, type SavedEntry } from '../kv/codec/saved-entry.js'
+import { backupIdBytes } from '../protocol/entries/restore-entry.js'
+import { minSavedEntryBytes, readSavedEntry, type SavedEntry } from '../protocol/entries/saved-entry.js'
 
 const title = 'quorate backup '
 const version = 2

@@ -19,9 +19,9 @@ import type { DatabaseReader } from '../engine/storage/leveldb/database.js'
 import { areaPrefix, readCurrentArea } from '../engine/storage/state/state-area.js'
 import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'
 import { readRecord } from '../engine/storage/state/stored-record.js'
-import { CommandStatus, stampEntry } from '../kv/codec/command.js'
-import { needsSpace } from '../kv/codec/restore-entry.js'
-import { readSavedEntry } from '../kv/codec/saved-entry.js'
+import { CommandStatus, stampEntry } from '../protocol/entries/command.js'
+import { needsSpace } from '../protocol/entries/restore-entry.js'
+import { readSavedEntry } from '../protocol/entries/saved-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
 import {
   type BackupOptions,

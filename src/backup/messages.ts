@@ -3,7 +3,7 @@
  * as for Raft snapshots (docs/internals/wire-format.md).
  */
 import { Reader, Writer } from '../base/codec.js'
-import { readFlag, readIds, writeIds } from '../kv/codec/commit-step.js'
+import { readFlag, readIds, writeIds } from '../protocol/entries/commit-step.js'
 
 export const BackupMethod = { open: 'backup-open', chunk: 'backup-chunk', close: 'backup-close' } as const
 

@@ -21,20 +21,20 @@ import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../b
 import { formatDateMs, type Runtime, systemRuntime } from '../base/runtime.js'
 import { linkSignals, signalOf } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
-import { isClaimName } from '../kv/claim-keys.js'
+import type { WaitOptions } from '../kv/kv.js'
+import { isEntryName, viewPrefixOf } from '../kv/views/index-layout.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
   RestoreOutcome,
   type RestoreStep,
   type ShardEntry,
-} from '../kv/codec/restore-entry.js'
-import type { SavedEntry } from '../kv/codec/saved-entry.js'
-import type { IndexGuard } from '../kv/index-guards.js'
-import type { WaitOptions } from '../kv/kv.js'
-import { isCatalogName } from '../kv/reserved-keys.js'
-import { shardOf, shardOfTag } from '../kv/sharding.js'
-import { isEntryName, viewPrefixOf } from '../kv/views/index-layout.js'
+} from '../protocol/entries/restore-entry.js'
+import type { SavedEntry } from '../protocol/entries/saved-entry.js'
+import { isClaimName } from '../protocol/keys/claim-keys.js'
+import type { IndexGuard } from '../protocol/keys/index-guards.js'
+import { isCatalogName } from '../protocol/keys/reserved-keys.js'
+import { shardOf, shardOfTag } from '../protocol/keys/sharding.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'

@@ -21,17 +21,17 @@ import type { HeldState } from '../engine/raft-snapshots.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import { isRestoring } from '../engine/service/restore-gate.js'
 import { checkSpace, type GroupSpace } from '../engine/service/space-gate.js'
-import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
-import { CommandStatus, metaGroup, stampEntry } from '../kv/codec/command.js'
-import type { Ownership } from '../kv/codec/ownership.js'
+import { isBarrierEntry, readBarrierEntry } from '../protocol/entries/barrier-entry.js'
+import { CommandStatus, metaGroup, stampEntry } from '../protocol/entries/command.js'
 import {
   isRestoreEntry,
   needsSpace,
   RestoreAction,
   RestoreOutcome,
   readRestoreEntry,
-} from '../kv/codec/restore-entry.js'
-import { shardOf } from '../kv/sharding.js'
+} from '../protocol/entries/restore-entry.js'
+import { shardOf } from '../protocol/keys/sharding.js'
+import type { Ownership } from '../protocol/messages/ownership.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
 import type { ClusterContext } from '../shard/router.js'
 import { RaftSnapshotErrorCode } from '../snapshot/messages.js'

@@ -19,7 +19,7 @@ import type { Host } from '../engine/host.js'
 import type { GroupSpace } from '../engine/service/space-gate.js'
 import { type DiskReserve, type Headroom, SpaceMonitor, unlimited } from '../engine/service/space-monitor.js'
 import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
-import { metaGroup } from '../kv/codec/command.js'
+import { metaGroup } from '../protocol/entries/command.js'
 import type { ClusterContext } from '../shard/router.js'
 import { notifyNode } from '../transport/rpc/node-context.js'
 

@@ -1,5 +1,5 @@
 /**
- * IndexGuarding guards the indexes that were created without guards (kv/index-guards.ts). The leader of the meta group
+ * IndexGuarding guards the indexes that were created without guards (protocol/keys/index-guards.ts). The leader of the meta group
  * does so once for those from before protocol version 5, and records that in the map. Any leader does so for those that
  * a client of 0.4.0 creates later.
  *
@@ -9,11 +9,11 @@
 import { inBackground } from '../base/background.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { QuorateError } from '../base/errors.js'
-import { metaGroup } from '../kv/codec/command.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import { guardsOf } from '../kv/guard-backend.js'
 import { guardView } from '../kv/views/guards.js'
 import { guardStoredViews } from '../kv/views/stored-indexes.js'
+import { metaGroup } from '../protocol/entries/command.js'
 import type { MapKeeper } from './map-keeper.js'
 import type { MemberContext } from './member-context.js'
 import type { Controller } from './membership.js'

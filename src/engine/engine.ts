@@ -13,7 +13,7 @@
 import { CorruptionError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { pause } from '../base/waiting.js'
-import type { InitialRestore } from '../kv/codec/ownership.js'
+import type { InitialRestore } from '../protocol/messages/ownership.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import { CallerLoad } from './caller-load.js'

@@ -8,8 +8,8 @@
  * 2. A read gets its reply once the state has been applied up to the index that the core confirmed for it.
  */
 import { IdMap } from '../base/id-map.js'
-import type { CommandResult } from '../kv/codec/command.js'
-import type { Refusal } from '../kv/codec/kv-protocol.js'
+import type { CommandResult } from '../protocol/entries/command.js'
+import type { Refusal } from '../protocol/messages/kv-protocol.js'
 import type { Consensus, Output, RejectReason } from '../raft/types.js'
 import type { ReadReply, WriteReply } from './service/served-replica.js'
 

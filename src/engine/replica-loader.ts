@@ -8,7 +8,7 @@
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, memberId, nodeOf } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
-import { metaGroup } from '../kv/codec/command.js'
+import { metaGroup } from '../protocol/entries/command.js'
 import { RaftCore } from '../raft/core.js'
 import { membersOf } from '../raft/quorum.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'

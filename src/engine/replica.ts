@@ -15,8 +15,8 @@
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
-import { type CommandResult, metaGroup } from '../kv/codec/command.js'
-import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../kv/codec/run-entry.js'
+import { type CommandResult, metaGroup } from '../protocol/entries/command.js'
+import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../protocol/entries/run-entry.js'
 import { ContradictionError, InvariantError } from '../raft/invariant.js'
 import { membersOf, quorumValue, votersOf } from '../raft/quorum.js'
 import {

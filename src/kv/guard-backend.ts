@@ -1,5 +1,5 @@
 /** How a view sets and lifts its index guard (index-guards.ts), on a store that keeps guards. */
-import type { IndexGuard } from './index-guards.js'
+import type { IndexGuard } from '../protocol/keys/index-guards.js'
 import type { WaitOptions } from './kv.js'
 
 /** The name of a store's getter for its `GuardBackend`. */

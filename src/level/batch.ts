@@ -7,7 +7,7 @@ import { printableKey } from '../base/printable.js'
 import { workOf } from '../base/store-work.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../kv/kv.js'
-import { tagOf } from '../kv/sharding.js'
+import { tagOf } from '../protocol/keys/sharding.js'
 
 /** One operation of a batch, with a condition that must hold for the whole batch to be applied. */
 export interface Write {

@@ -32,7 +32,7 @@ import {
   withoutUndefined,
 } from '../base/options/options.js'
 import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../kv/kv.js'
-import { opensTag, tagOf } from '../kv/sharding.js'
+import { opensTag, tagOf } from '../protocol/keys/sharding.js'
 import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'

@@ -2,7 +2,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { hasEmptyTag } from '../kv/sharding.js'
+import { hasEmptyTag } from '../protocol/keys/sharding.js'
 import { defaultPrefix } from './queue-entries.js'
 
 /** The options of `createLocks`, and the `locks` option of a node or a local store. */

@@ -18,7 +18,7 @@
  */
 import { asBuffer } from '../base/bytes.js'
 import type { KeyValue } from '../kv/kv.js'
-import { formatTag, hasTag } from '../kv/sharding.js'
+import { formatTag, hasTag } from '../protocol/keys/sharding.js'
 
 /**
  * The purpose of a queue. A lock has one queue, `lock`, whose first entry holds it. A semaphore has two: `door` is the

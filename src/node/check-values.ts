@@ -14,9 +14,9 @@ import { describe } from '../base/options/messages.js'
 import { checkTimeout } from '../base/options/options.js'
 import { checkJobStorage } from '../base/urls.js'
 import { warnOnce } from '../base/warn-once.js'
-import { limitsOf } from '../kv/limits.js'
 import { resolveOptions } from '../lock/options.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
+import { limitsOf } from '../protocol/limits.js'
 import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './options.js'
 
 /** Throws InvalidArgumentError. */

@@ -4,7 +4,7 @@
  */
 
 import { join, resolve } from 'node:path'
-import { limitsOf, pendingLimits } from '../kv/limits.js'
+import { limitsOf, pendingLimits } from '../protocol/limits.js'
 import { KvClient, type KvClientOptions } from '../shard/client/kv-client.js'
 import type { Links } from '../shard/client/links.js'
 import type { Router } from '../shard/router.js'

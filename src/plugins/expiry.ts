@@ -1,5 +1,5 @@
 /** Maps the TTLs of other packages, which have no upper limit, to the store's. */
-import { maxTtlMs } from '../kv/codec/expiry.js'
+import { maxTtlMs } from '../protocol/entries/expiry.js'
 
 /**
  * Returns the store's TTL for an entry that has `ttlMs` left. An entry that outlives the store's limit is written

@@ -7,7 +7,7 @@
 import { inBackground } from '../base/background.js'
 import type { Runtime } from '../base/runtime.js'
 import { type Partition, partitionOf } from '../kv/partitions.js'
-import { formatTag } from '../kv/sharding.js'
+import { formatTag } from '../protocol/keys/sharding.js'
 import type { QueueRecords } from './records.js'
 
 /** Starts the tag of a run. Unlike a tag of the application's, it never has many jobs. */

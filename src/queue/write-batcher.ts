@@ -9,7 +9,7 @@
 import { InvalidArgumentError, NoSpaceError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { BatchOperation, Compare, KV, TxnRequest, TxnResult } from '../kv/kv.js'
-import { tagOfString } from '../kv/sharding.js'
+import { tagOfString } from '../protocol/keys/sharding.js'
 
 /** A conditional write to the keys of one job. */
 export interface JobWrite extends TxnRequest {

@@ -11,9 +11,9 @@
 import { Reader, Writer } from '../base/codec.js'
 import { IdMap } from '../base/id-map.js'
 import type { NodeId } from '../base/node-id.js'
-import { admitRequest } from '../engine/service/admission.js'
-import type { ReplyTo } from '../engine/service/replies.js'
-import { type ReplyStatus, writeRequestHead } from '../kv/codec/kv-protocol.js'
+import { admitRequest } from '../protocol/messages/admission.js'
+import { type ReplyStatus, writeRequestHead } from '../protocol/messages/kv-protocol.js'
+import type { ReplyTo } from '../protocol/messages/replies.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger-types.js'
 import type { ClusterContext } from './router.js'
 

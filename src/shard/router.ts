@@ -10,9 +10,9 @@
 
 import type { NodeId } from '../base/node-id.js'
 import { defaultTimers } from '../base/timers.js'
-import { metaGroup, metaShard } from '../kv/codec/command.js'
-import type { ShardOwner, ShardOwners } from '../kv/codec/kv-protocol.js'
-import type { Ownership } from '../kv/codec/ownership.js'
+import { metaGroup, metaShard } from '../protocol/entries/command.js'
+import type { ShardOwner, ShardOwners } from '../protocol/messages/kv-protocol.js'
+import type { Ownership } from '../protocol/messages/ownership.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Address } from '../transport/transport.js'
 import {

@@ -5,7 +5,7 @@
  * through the `html` template tag, which escapes interpolated values.
  */
 
-import { metaGroup } from '../kv/codec/command.js'
+import { metaGroup } from '../protocol/entries/command.js'
 import { formatTime } from './certificates.js'
 import { describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'

@@ -38,15 +38,6 @@ import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-argum
 import { touch, updateMany } from '../kv/calls/store-calls.js'
 import type { Turns } from '../kv/calls/turns.js'
 import { clear } from '../kv/clear.js'
-import type { WantedLifetime } from '../kv/codec/expiry.js'
-import { LeaseAction } from '../kv/codec/expiry.js'
-import type { HistoryEvent } from '../kv/codec/watch-protocol.js'
-import {
-  HistoryMissingError,
-  type WatchPage,
-  type WatchRequest,
-  type WatchSection,
-} from '../kv/codec/watch-protocol.js'
 import { type GuardBackend, guardBackend } from '../kv/guard-backend.js'
 import type {
   BatchOperation,
@@ -73,9 +64,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv/kv.js'
-import { defaultLimits } from '../kv/limits.js'
 import { kvShapes } from '../kv/option-shapes.js'
-import { shardOf } from '../kv/sharding.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
@@ -86,6 +75,17 @@ import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { runUpdate } from '../kv/transactions/run-update.js'
 import { type ValueCodec, View } from '../kv/view.js'
 import { admitPlainWrite } from '../kv/views/guards.js'
+import type { WantedLifetime } from '../protocol/entries/expiry.js'
+import { LeaseAction } from '../protocol/entries/expiry.js'
+import { shardOf } from '../protocol/keys/sharding.js'
+import { defaultLimits } from '../protocol/limits.js'
+import type { HistoryEvent } from '../protocol/messages/watch-protocol.js'
+import {
+  HistoryMissingError,
+  type WatchPage,
+  type WatchRequest,
+  type WatchSection,
+} from '../protocol/messages/watch-protocol.js'
 import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'

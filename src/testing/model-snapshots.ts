@@ -1,7 +1,6 @@
 /** The snapshots of ModelKV. Each is a copy of the store's entries, which has no size limit. */
 import { toLatin1 } from '../base/bytes.js'
 import type { Runtime } from '../base/runtime.js'
-import { pinGraceMs } from '../kv/codec/pin-protocol.js'
 import type { KeyValue, ScanOptions, WaitOptions } from '../kv/kv.js'
 import {
   type SnapshotBackend,
@@ -9,6 +8,7 @@ import {
   type SnapshotSource,
   snapshotLost,
 } from '../kv/snapshots/source.js'
+import { pinGraceMs } from '../protocol/messages/pin-protocol.js'
 import { encodeCursor } from '../shard/client/watch-cursor.js'
 import type { ModelStore } from './model-store.js'
 

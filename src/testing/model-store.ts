@@ -15,10 +15,10 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
-import type { WantedLifetime } from '../kv/codec/expiry.js'
-import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
-import { GuardSet } from '../kv/index-guards.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
+import type { WantedLifetime } from '../protocol/entries/expiry.js'
+import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../protocol/entries/transaction.js'
+import { GuardSet } from '../protocol/keys/index-guards.js'
 import { testingShapes } from './option-shapes.js'
 
 /** Allows a write only while `key` still has this revision. */

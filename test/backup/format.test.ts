@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { BackupEncoder, readBackup } from '../../src/backup/format.js'
 import { Writer } from '../../src/base/codec.js'
 import { CorruptionError, QuorateError, RefusedError } from '../../src/base/errors.js'
-import { type SavedEntry, writeSavedEntry } from '../../src/kv/codec/saved-entry.js'
+import { type SavedEntry, writeSavedEntry } from '../../src/protocol/entries/saved-entry.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { newSeed } from '../support/seed.js'
 

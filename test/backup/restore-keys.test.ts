@@ -18,7 +18,7 @@ import {
   type Store,
   verifyBackup,
 } from '../../src/index.js'
-import { writeSavedEntry } from '../../src/kv/codec/saved-entry.js'
+import { writeSavedEntry } from '../../src/protocol/entries/saved-entry.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { inProcess } from '../command/in-process.js'
 import { start } from '../command/support.js'

@@ -9,7 +9,7 @@
 import { systemRuntime as runtime } from '../../src/base/runtime.js'
 import { LocalEngine } from '../../src/engine/local/local-engine.js'
 import { KvService } from '../../src/engine/service/kv-service.js'
-import { limitsOf } from '../../src/kv/limits.js'
+import { limitsOf } from '../../src/protocol/limits.js'
 import { KvClient } from '../../src/shard/client/kv-client.js'
 import { DirectChannel } from '../../src/shard/client/request-channel.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'

@@ -4,8 +4,8 @@
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
-import { MoveAction } from '../../src/kv/codec/move-entry.js'
 import type { KV } from '../../src/kv/kv.js'
+import { MoveAction } from '../../src/protocol/entries/move-entry.js'
 import { text } from './support/kv-helpers.js'
 import { keys, type ShardLab, shardOfKey } from './support/shard-lab.js'
 import { shardScenario as scenario } from './support/shard-scenario.js'

@@ -1,6 +1,6 @@
 import { expect } from 'chai'
 import { Reader, Writer } from '../../src/base/codec.js'
-import { ReplyStatus, RequestKind, readRequestHead, writeRequestHead } from '../../src/kv/codec/kv-protocol.js'
+import { ReplyStatus, RequestKind, readRequestHead, writeRequestHead } from '../../src/protocol/messages/kv-protocol.js'
 import { Relay } from '../../src/shard/relay.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { Channel } from '../../src/transport/rpc/messenger-types.js'

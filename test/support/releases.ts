@@ -65,7 +65,7 @@ async function build(directory: string): Promise<Release & Pick<NextRelease, 'lo
     await writeFile(path, text)
   }
   await change('base/protocol.js', [[`latest: ${protocol.latest}`, `latest: ${protocol.latest + 1}`]])
-  await change('kv/codec/command.js', [
+  await change('protocol/entries/command.js', [
     ['version > batchVersion', 'version > 99'],
     ['version !== batchVersion', 'version < batchVersion'],
   ])

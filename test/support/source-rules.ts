@@ -76,7 +76,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   shard: { sources: ['base', 'transport', 'raft', 'kv', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
   lock: {
-    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'protocol/keys/sharding.ts'],
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
@@ -113,7 +113,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   level: {
-    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/extended-kv.ts', 'kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/extended-kv.ts', 'protocol/keys/sharding.ts'],
     packages: ['abstract-level'],
   },
   queue: {
@@ -122,7 +122,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'kv/kv.ts',
       'kv/option-shapes.ts',
       'kv/partitions.ts',
-      'kv/sharding.ts',
+      'protocol/keys/sharding.ts',
       'kv/store.ts',
       'kv/transaction.ts',
       'kv/view.ts',
@@ -137,7 +137,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'kv/store.ts',
       'kv/transaction.ts',
       'kv/view.ts',
-      'kv/codec/expiry.ts',
+      'protocol/entries/expiry.ts',
     ],
     packages: ['node:'],
   },

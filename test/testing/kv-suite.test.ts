@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
-import { maxResultBytes } from '../../src/kv/codec/transaction.js'
+import { maxResultBytes } from '../../src/protocol/entries/transaction.js'
 import { type KvFixture, kvSuite } from '../../src/testing/kv-suite/kv-suite.js'
 import { ModelKV, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'

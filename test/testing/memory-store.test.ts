@@ -1,8 +1,8 @@
 /** Tests `openMemory` as an application's tests use it: with plain awaits, and with time that only `advance` moves. */
 import { execFileSync } from 'node:child_process'
 import { expect } from 'chai'
-import { defaultLimits } from '../../src/kv/limits.js'
 import { createLocks } from '../../src/lock/index.js'
+import { defaultLimits } from '../../src/protocol/limits.js'
 import { Queue } from '../../src/queue/index.js'
 import { kvSuite, type MemoryOptions, type ModelKV, openMemory } from '../../src/testing/index.js'
 

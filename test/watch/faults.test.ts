@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { WatchPolls } from '../../src/engine/machine/watch/watch-polls.js'
 import type { Store } from '../../src/index.js'
-import { StepAction } from '../../src/kv/codec/commit-step.js'
+import { StepAction } from '../../src/protocol/entries/commit-step.js'
 import { TransactionRequests } from '../../src/shard/client/transactions/requests.js'
 import { inProcess } from '../labs/support/cluster-lab.js'
 import { keys } from '../labs/support/shard-lab.js'

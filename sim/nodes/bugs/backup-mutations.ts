@@ -6,8 +6,8 @@ import {
   encodeBarrierEntry,
   isBarrierEntry,
   readBarrierEntry,
-} from '../../../src/kv/codec/barrier-entry.js'
-import { CommandStatus } from '../../../src/kv/codec/command.js'
+} from '../../../src/protocol/entries/barrier-entry.js'
+import { CommandStatus } from '../../../src/protocol/entries/command.js'
 import { EntryKind } from '../../../src/raft/types.js'
 import { Leaders } from '../../../src/shard/leaders.js'
 import type { NodeMutation } from './mutation.js'

@@ -1,6 +1,6 @@
 /** Injected bugs in the failover from silent nodes, and in relays. */
 import { Reader, Writer } from '../../../src/base/codec.js'
-import { ReplyStatus, readRequestHead, writeRequestHead } from '../../../src/kv/codec/kv-protocol.js'
+import { ReplyStatus, readRequestHead, writeRequestHead } from '../../../src/protocol/messages/kv-protocol.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { Failover } from '../../../src/shard/client/failover.js'
 import { type LinkEvent, Links } from '../../../src/shard/client/links.js'

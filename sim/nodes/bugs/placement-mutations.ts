@@ -1,6 +1,6 @@
 /** Injected bugs in how a cluster with default groups gathers its shards in one group, and spreads them. */
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
-import { metaShard } from '../../../src/kv/codec/command.js'
+import { metaShard } from '../../../src/protocol/entries/command.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import type { Seams } from '../seams.js'

@@ -3,7 +3,7 @@ import { Barriers } from '../../../src/engine/machine/barriers.js'
 import { OldVersions, PinPoint } from '../../../src/engine/machine/pins/pin.js'
 import { Pins } from '../../../src/engine/machine/pins/pins.js'
 import { PinService } from '../../../src/engine/service/pin-service.js'
-import { encodePinStep, PinAction, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
+import { encodePinStep, PinAction, readPinStep } from '../../../src/protocol/messages/pin-protocol.js'
 import { PinAttempt } from '../../../src/shard/client/pins/pin-attempt.js'
 import type { NodeMutation } from './mutation.js'
 

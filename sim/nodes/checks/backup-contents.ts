@@ -5,9 +5,9 @@
  * Invariant: commit records are not consulted, so one that is forgotten too early shows as a difference.
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
-import type { SavedExpiry } from '../../../src/kv/codec/saved-entry.js'
-import { keepExpiry } from '../../../src/kv/footprint.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import type { SavedExpiry } from '../../../src/protocol/entries/saved-entry.js'
+import { keepExpiry } from '../../../src/protocol/keys/footprint.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import type { NodeInvariants } from './checker.js'
 import { stateAt } from './known-order.js'
 

@@ -10,7 +10,7 @@
  * real time.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
-import type { KeyWrite } from '../../../src/kv/footprint.js'
+import type { KeyWrite } from '../../../src/protocol/keys/footprint.js'
 import type { Operation } from '../../../src/testing/history.js'
 import type { ViolationCode } from '../../violation.js'
 import type { World } from '../world.js'

@@ -1,5 +1,5 @@
 /** The responses and effects of requests, as the reference machine records them for the other checks. */
-import type { CommandStatus } from '../../../src/kv/codec/command.js'
+import type { CommandStatus } from '../../../src/protocol/entries/command.js'
 import type { KnownWrite } from './known-order.js'
 
 /**

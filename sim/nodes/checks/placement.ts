@@ -5,7 +5,7 @@
  */
 import { withPlacement } from '../../../src/cluster/balance/rebalance-plan.js'
 import { withEvenReplicas } from '../../../src/cluster/balance/replica-plan.js'
-import { metaGroup } from '../../../src/kv/codec/command.js'
+import { metaGroup } from '../../../src/protocol/entries/command.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import type { NodePlan } from '../plan.js'
 import type { NodeInvariants } from './checker.js'

@@ -11,7 +11,7 @@
  */
 import type { Replica } from '../../../src/engine/replica.js'
 import type { KV } from '../../../src/kv/kv.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'

@@ -6,11 +6,11 @@
  */
 import { fromLatin1 } from '../../../src/base/bytes.js'
 import { movedGuardType } from '../../../src/engine/machine/records/records.js'
-import { CommandStatus, readGuardChange } from '../../../src/kv/codec/command.js'
-import type { MovedRecord } from '../../../src/kv/codec/move-entry.js'
-import type { KeyWrite } from '../../../src/kv/footprint.js'
-import type { IndexGuard } from '../../../src/kv/index-guards.js'
-import { shardOfTag } from '../../../src/kv/sharding.js'
+import { CommandStatus, readGuardChange } from '../../../src/protocol/entries/command.js'
+import type { MovedRecord } from '../../../src/protocol/entries/move-entry.js'
+import type { KeyWrite } from '../../../src/protocol/keys/footprint.js'
+import type { IndexGuard } from '../../../src/protocol/keys/index-guards.js'
+import { shardOfTag } from '../../../src/protocol/keys/sharding.js'
 import type { KnownResponse } from './effects.js'
 
 export class ReferenceGuards {

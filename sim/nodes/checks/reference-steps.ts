@@ -8,7 +8,7 @@
  */
 import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { CommandStatus } from '../../../src/kv/codec/command.js'
+import { CommandStatus } from '../../../src/protocol/entries/command.js'
 import {
   type CommitStep,
   type PrepareStep,
@@ -16,8 +16,8 @@ import {
   StepAction,
   StepMark,
   StepOutcome,
-} from '../../../src/kv/codec/commit-step.js'
-import type { Access, Footprint, KeyRead, KeyWrite } from '../../../src/kv/footprint.js'
+} from '../../../src/protocol/entries/commit-step.js'
+import type { Access, Footprint, KeyRead, KeyWrite } from '../../../src/protocol/keys/footprint.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownResponse } from './effects.js'
 import type { ReferenceGuards } from './reference-guards.js'

@@ -24,8 +24,7 @@ import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
 import type { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
-import { isClaimName } from '../../../src/kv/claim-keys.js'
-import { isBarrierEntry, readBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
+import { isBarrierEntry, readBarrierEntry } from '../../../src/protocol/entries/barrier-entry.js'
 import {
   type Command,
   type CommandResult,
@@ -36,34 +35,35 @@ import {
   metaShard,
   readBatch,
   readLeaseAction,
-} from '../../../src/kv/codec/command.js'
-import { readNumbers, StepOutcome } from '../../../src/kv/codec/commit-step.js'
-import { isDowntimeEntry, readDowntimeEntry } from '../../../src/kv/codec/downtime-entry.js'
-import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
-import { LeaseAction } from '../../../src/kv/codec/expiry.js'
-import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
-import { decodeInteger } from '../../../src/kv/codec/integer.js'
-import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'
+} from '../../../src/protocol/entries/command.js'
+import { readNumbers, StepOutcome } from '../../../src/protocol/entries/commit-step.js'
+import { isDowntimeEntry, readDowntimeEntry } from '../../../src/protocol/entries/downtime-entry.js'
+import type { WantedLifetime } from '../../../src/protocol/entries/expiry.js'
+import { LeaseAction } from '../../../src/protocol/entries/expiry.js'
+import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/protocol/entries/expiry-entry.js'
+import { decodeInteger } from '../../../src/protocol/entries/integer.js'
 import {
   isMoveEntry,
   MoveAction,
   type MovedShard,
   type MoveEntry,
   readMoveEntry,
-} from '../../../src/kv/codec/move-entry.js'
-import { isPinEntry, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
-import { isReleaseEntry, readReleaseEntry } from '../../../src/kv/codec/release-entry.js'
-import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
-import { isRunEntry } from '../../../src/kv/codec/run-entry.js'
+} from '../../../src/protocol/entries/move-entry.js'
+import { isReleaseEntry, readReleaseEntry } from '../../../src/protocol/entries/release-entry.js'
+import { isRetentionEntry, readRetentionEntry } from '../../../src/protocol/entries/retention-entry.js'
+import { isRunEntry } from '../../../src/protocol/entries/run-entry.js'
 import {
   type KeyCondition,
   readStepResults,
   readTransaction,
   StepKind,
   type Transaction,
-} from '../../../src/kv/codec/transaction.js'
-import { accessOf, type KeyWrite, keepExpiry } from '../../../src/kv/footprint.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/entries/transaction.js'
+import { isClaimName } from '../../../src/protocol/keys/claim-keys.js'
+import { accessOf, type KeyWrite, keepExpiry } from '../../../src/protocol/keys/footprint.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import type { ShardOwner } from '../../../src/protocol/messages/kv-protocol.js'
+import { isPinEntry, readPinStep } from '../../../src/protocol/messages/pin-protocol.js'
 import type { Invariant } from '../../violation.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownRequest, KnownResponse, ReferenceExpiry } from './effects.js'

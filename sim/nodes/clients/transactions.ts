@@ -13,10 +13,10 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
-import { type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
 import type { Store } from '../../../src/kv/store.js'
 import type { Transaction } from '../../../src/kv/transaction.js'
+import { type Step, StepAction } from '../../../src/protocol/entries/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'

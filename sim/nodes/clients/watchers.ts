@@ -13,7 +13,7 @@
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'

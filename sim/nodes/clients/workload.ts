@@ -16,7 +16,7 @@ import {
 } from '../../../src/base/errors.js'
 import type { LeaseHandle } from '../../../src/kv/calls/lease-handle.js'
 import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../../src/kv/kv.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { JoinedError } from '../../../src/shard/client/operations.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
 import type { ViolationCode } from '../../violation.js'

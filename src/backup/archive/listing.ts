@@ -6,7 +6,7 @@
  * 2. A timeline continues another one only if it began from that one's last point.
  */
 import { createHash } from 'node:crypto'
-import { backupIdBytes } from '../../kv/codec/restore-entry.js'
+import { backupIdBytes } from '../../protocol/entries/restore-entry.js'
 import { isUnreadable } from './envelope.js'
 import { maxSilenceMs } from './settings.js'
 import { type Head, isPoint, nameOf, type SegmentContent, type SegmentInfo, type Timeline } from './timeline.js'

@@ -7,7 +7,7 @@
 import { asBuffer } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { afterTick } from '../../base/runtime.js'
-import { readChangeKey } from '../../kv/codec/change.js'
+import { readChangeKey } from '../../protocol/entries/change.js'
 import { ByteQueue } from '../format.js'
 import { Spool } from '../spool.js'
 
@@ -36,7 +36,7 @@ export class NewestRecords {
     this.#maxBytes = maxBytes
   }
 
-  /** Adds those records of a page (kv/codec/archive-protocol.ts) that `accepts` selects. */
+  /** Adds those records of a page (protocol/messages/archive-protocol.ts) that `accepts` selects. */
   async add(page: Uint8Array, accepts?: (key: string, revision: number) => boolean): Promise<void> {
     for (const record of recordsOf(page)) {
       if (accepts?.(record.key, record.revision) === false) continue

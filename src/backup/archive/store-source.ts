@@ -9,9 +9,9 @@ import {
   type ArchiveRequest,
   encodeArchiveRequest,
   readArchivePage,
-} from '../../kv/codec/archive-protocol.js'
-import { Consistency } from '../../kv/codec/kv-protocol.js'
-import { PinAction, PinPurpose } from '../../kv/codec/pin-protocol.js'
+} from '../../protocol/messages/archive-protocol.js'
+import { Consistency } from '../../protocol/messages/kv-protocol.js'
+import { PinAction, PinPurpose } from '../../protocol/messages/pin-protocol.js'
 import { ArchiveOperation, ShardsMovedError } from '../../shard/client/operations.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
 import { PinTaker } from '../../shard/client/pins/pin-taker.js'

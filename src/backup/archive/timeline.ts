@@ -43,7 +43,7 @@ export interface SegmentContent {
   readonly point: Point | null
   /** The time up to which the point before this one stands for the store. Any later time before this one is a gap. */
   readonly coveredUntilMs?: number | undefined
-  /** Lists of records (kv/codec/archive-protocol.ts). */
+  /** Lists of records (protocol/messages/archive-protocol.ts). */
   readonly pages: readonly Uint8Array[]
 }
 

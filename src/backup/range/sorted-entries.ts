@@ -4,7 +4,7 @@
  * Invariant: it copies what it is given, so it retains no block of a backup.
  */
 import { Reader, Writer } from '../../base/codec.js'
-import { ChangeKind, putKindOf, readChange, writeChangeHead } from '../../kv/codec/change.js'
+import { ChangeKind, putKindOf, readChange, writeChangeHead } from '../../protocol/entries/change.js'
 import { NewestRecords } from '../archive/newest-records.js'
 
 export interface NamedEntry {

@@ -17,7 +17,7 @@ import { afterLinks, linkPrefix } from '../../engine/storage/state/flush-chain.j
 import { areaPrefix, pointerKey } from '../../engine/storage/state/state-area.js'
 import { isIndexKey, recordPrefixLength, shardOfRecord } from '../../engine/storage/state/state-layout.js'
 import { checksumBytes, isIntact } from '../../engine/storage/state/stored-record.js'
-import { shardOfLatin1 } from '../../kv/sharding.js'
+import { shardOfLatin1 } from '../../protocol/keys/sharding.js'
 import { maxShards } from '../../shard/map/map-checks.js'
 import type { Findings } from './findings.js'
 

@@ -26,8 +26,8 @@ import {
   valuePrefix,
   valuesEnd,
 } from '../../engine/storage/state/state-layout.js'
-import type { SavedEntry } from '../../kv/codec/saved-entry.js'
-import { shardOfLatin1 } from '../../kv/sharding.js'
+import type { SavedEntry } from '../../protocol/entries/saved-entry.js'
+import { shardOfLatin1 } from '../../protocol/keys/sharding.js'
 import { clockRevision } from '../revision-floor.js'
 import type { DamagedState, StateCursor, StateFound } from './damaged-state.js'
 import type { Findings, UnnamedKeys } from './findings.js'

@@ -18,7 +18,7 @@ import { DamagedDatabase } from '../../engine/storage/leveldb/corruption/damaged
 import { verifyFiles } from '../../engine/storage/leveldb/corruption/verify-files.js'
 import { isIndexKey, recordPrefixLength, valuePrefix } from '../../engine/storage/state/state-layout.js'
 import { isIntact } from '../../engine/storage/state/stored-record.js'
-import { type SavedEntry, writeSavedEntry } from '../../kv/codec/saved-entry.js'
+import { type SavedEntry, writeSavedEntry } from '../../protocol/entries/saved-entry.js'
 import type { TransferRecord } from '../../snapshot/messages.js'
 import { type BackupOptions, type BackupProgress, checkDestination, writeBackup } from '../backup.js'
 import { backupShapes } from '../option-shapes.js'

@@ -17,8 +17,8 @@ import { pollUntil } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
 import { initialOwnership, OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
-import { CommandStatus, metaGroup } from '../../kv/codec/command.js'
-import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
+import { CommandStatus, metaGroup } from '../../protocol/entries/command.js'
+import { encodeMoveEntry, MoveAction } from '../../protocol/entries/move-entry.js'
 import {
   decodeLeaderRequest,
   decodeLeaderResponse,

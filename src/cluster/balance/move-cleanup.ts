@@ -5,8 +5,8 @@
 
 import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
-import { metaGroup } from '../../kv/codec/command.js'
-import { MoveAction } from '../../kv/codec/move-entry.js'
+import { metaGroup } from '../../protocol/entries/command.js'
+import { MoveAction } from '../../protocol/entries/move-entry.js'
 import type { MoveContext } from './move-steps.js'
 
 /** Deleting a key takes about as long as copying this many bytes. */

@@ -14,7 +14,7 @@
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import { acceptsShards, assignmentsOf, type ClusterGroup, type ClusterMap } from '../../shard/map/cluster-map.js'
 import { countGroups, initialSizeOf, wantedGroups, withManualGroupCount } from '../../shard/map/group-count.js'
 import { maxGroups } from '../../shard/map/map-checks.js'

@@ -16,7 +16,7 @@ import { RecordType, shardPrefix } from '../../engine/machine/records/records.js
 import { initialOwnership, OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state/changed-keys.js'
-import { MoveAction, type MovedRecord, movedBytes } from '../../kv/codec/move-entry.js'
+import { MoveAction, type MovedRecord, movedBytes } from '../../protocol/entries/move-entry.js'
 import { assignmentOf } from '../../shard/map/cluster-map.js'
 import { hasEnded, type MoveClaims, maxDelayMs, type OfferedMove, writeDelayMs } from './move-claims.js'
 import { minPartBytes } from './move-pacer.js'

@@ -12,7 +12,7 @@ import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import { TaskFailures } from '../balance/task-failures.js'
 import type { MemberContext } from '../member-context.js'
 import {

@@ -18,7 +18,7 @@ import { writeMark } from '../../engine/corruption/corruption-marks.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import { isDamage } from '../../engine/storage/directory/format-version.js'
 import { deleteState } from '../../engine/storage/state/state-area.js'
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import { encodeConfiguration } from '../../raft/message-codec.js'
 import { EntryKind } from '../../raft/types.js'
 import {

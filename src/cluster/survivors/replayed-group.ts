@@ -21,7 +21,7 @@ import { originKey } from '../../engine/storage/state/area-pair.js'
 import { appliedKey } from '../../engine/storage/state/state-capture.js'
 import { isIndexKey, valueKeyOf } from '../../engine/storage/state/state-layout.js'
 import { RecordBatch } from '../../engine/storage/state/stored-record.js'
-import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
+import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/move-entry.js'
 import { EntryKind } from '../../raft/types.js'
 import { entriesOf, type StoredReplica } from './survivor.js'
 

@@ -7,11 +7,11 @@
 
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { maxTtlMs } from '../../kv/codec/expiry.js'
-import { defaultLimits } from '../../kv/limits.js'
-import { ownPrefix } from '../../kv/reserved-keys.js'
 import { arrayStart, skipSpace } from '../../mapreduce/formats/json-scan.js'
 import { heapExcess, measureJson, safeBytes } from '../../mapreduce/formats/record-size.js'
+import { maxTtlMs } from '../../protocol/entries/expiry.js'
+import { ownPrefix } from '../../protocol/keys/reserved-keys.js'
+import { defaultLimits } from '../../protocol/limits.js'
 import { toJson } from '../data.js'
 
 export interface Entry {

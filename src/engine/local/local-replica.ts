@@ -14,7 +14,7 @@
  */
 import type { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { CommandResult } from '../../kv/codec/command.js'
+import type { CommandResult } from '../../protocol/entries/command.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 import { LogClock } from '../machine/log-clock.js'
 import type { TimedReplica } from '../service/downtime.js'

@@ -6,9 +6,9 @@
  * 2. A page takes only milliseconds, because a local store reads it in the application's thread.
  */
 import { Writer } from '../../base/codec.js'
-import type { ArchivePage, ArchiveRequest } from '../../kv/codec/archive-protocol.js'
-import { ChangeKind, putKindOf, writeChangeHead } from '../../kv/codec/change.js'
-import { shardOfLatin1 } from '../../kv/sharding.js'
+import { ChangeKind, putKindOf, writeChangeHead } from '../../protocol/entries/change.js'
+import { shardOfLatin1 } from '../../protocol/keys/sharding.js'
+import type { ArchivePage, ArchiveRequest } from '../../protocol/messages/archive-protocol.js'
 import { recordPrefixLength, valuePrefix, valuesEnd } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { readValueFields, type ValueRecord } from './records/value-record.js'

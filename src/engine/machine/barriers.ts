@@ -11,8 +11,8 @@
  *    earlier.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { BarrierAction, type BarrierEntry } from '../../kv/codec/barrier-entry.js'
-import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { BarrierAction, type BarrierEntry } from '../../protocol/entries/barrier-entry.js'
+import { type CommandResult, CommandStatus } from '../../protocol/entries/command.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { BarrierPhase, BarrierRecord } from './records/barrier-record.js'
 import { barrierKey } from './records/records.js'

@@ -18,16 +18,16 @@ import {
   lockedVersion,
   readGuardChange,
   readLeaseAction,
-} from '../../kv/codec/command.js'
-import { LeaseAction } from '../../kv/codec/expiry.js'
-import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
+} from '../../protocol/entries/command.js'
+import { LeaseAction } from '../../protocol/entries/expiry.js'
+import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../protocol/entries/integer.js'
 import {
   maxResultBytes,
   readTransaction,
   runTransaction,
   StepKind,
   type Transaction,
-} from '../../kv/codec/transaction.js'
+} from '../../protocol/entries/transaction.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'

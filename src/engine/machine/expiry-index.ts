@@ -13,9 +13,9 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { isClaimName } from '../../kv/claim-keys.js'
-import type { StoredExpiry } from '../../kv/codec/expiry.js'
-import { ExpiryKind } from '../../kv/codec/expiry-entry.js'
+import type { StoredExpiry } from '../../protocol/entries/expiry.js'
+import { ExpiryKind } from '../../protocol/entries/expiry-entry.js'
+import { isClaimName } from '../../protocol/keys/claim-keys.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { Pins } from './pins/pins.js'

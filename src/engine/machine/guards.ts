@@ -1,5 +1,5 @@
 /**
- * Guards holds the index guards of a group (kv/index-guards.ts), and refuses the puts that would bypass one.
+ * Guards holds the index guards of a group (protocol/keys/index-guards.ts), and refuses the puts that would bypass one.
  *
  * Invariants:
  * 1. A shard stays guarded when it moves, because the guards that cover it move with it.
@@ -7,9 +7,9 @@
  *    over a range, but can read all of those.
  */
 import { fnv1aOfLatin1, fromLatin1 } from '../../base/bytes.js'
-import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
-import { GuardSet, type IndexGuard } from '../../kv/index-guards.js'
-import { hasTag } from '../../kv/sharding.js'
+import { type CommandResult, CommandStatus } from '../../protocol/entries/command.js'
+import { GuardSet, type IndexGuard } from '../../protocol/keys/index-guards.js'
+import { hasTag } from '../../protocol/keys/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { GuardsRecord, type StoredGuard } from './records/guards-record.js'
 import { guardsPrefix } from './records/records.js'

@@ -4,11 +4,11 @@
  * Invariant: each change reaches the values, the expiry index, the recent writes and the watch history together.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandInBatch, type CommandResult, CommandStatus } from '../../kv/codec/command.js'
-import type { StoredExpiry, WantedLifetime } from '../../kv/codec/expiry.js'
-import { maxLeaseKeys } from '../../kv/codec/expiry.js'
-import type { WrittenValue } from '../../kv/codec/transaction.js'
-import { type KeyWrite, keepExpiry } from '../../kv/footprint.js'
+import { type CommandInBatch, type CommandResult, CommandStatus } from '../../protocol/entries/command.js'
+import type { StoredExpiry, WantedLifetime } from '../../protocol/entries/expiry.js'
+import { maxLeaseKeys } from '../../protocol/entries/expiry.js'
+import type { WrittenValue } from '../../protocol/entries/transaction.js'
+import { type KeyWrite, keepExpiry } from '../../protocol/keys/footprint.js'
 import type { Slot } from '../storage/state/record-table.js'
 import { recordPrefixLength } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'

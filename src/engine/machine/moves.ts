@@ -24,10 +24,10 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandResult, CommandStatus, readGuardChange } from '../../kv/codec/command.js'
-import { MoveAction, type MovedRecord, type MoveEntry } from '../../kv/codec/move-entry.js'
-import type { IndexGuard } from '../../kv/index-guards.js'
-import { shardOfLatin1 } from '../../kv/sharding.js'
+import { type CommandResult, CommandStatus, readGuardChange } from '../../protocol/entries/command.js'
+import { MoveAction, type MovedRecord, type MoveEntry } from '../../protocol/entries/move-entry.js'
+import type { IndexGuard } from '../../protocol/keys/index-guards.js'
+import { shardOfLatin1 } from '../../protocol/keys/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'

@@ -1,6 +1,6 @@
 /** PageContent accumulates the entries of one page of a scan, and knows when the page is full. */
 import { fromLatin1 } from '../../base/bytes.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
+import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import { recordPrefixLength } from '../storage/state/state-layout.js'
 import type { FoundRecord } from '../storage/state/state-scan.js'
 import { readValueFields, type ValueRecord } from './records/value-record.js'

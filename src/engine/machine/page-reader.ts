@@ -9,8 +9,8 @@
  *    of the request instead of a page.
  */
 import { fnv1aOfLatin1, fromLatin1, toLatin1 } from '../../base/bytes.js'
-import type { ScanRequest } from '../../kv/codec/kv-protocol.js'
-import { shardOfLatin1, shardOfRange } from '../../kv/sharding.js'
+import { shardOfLatin1, shardOfRange } from '../../protocol/keys/sharding.js'
+import type { ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import { lostValue } from '../storage/state/corrupt-record.js'
 import { recordPrefixLength, valueKeyOf, valuePrefix, valuesEnd } from '../storage/state/state-layout.js'
 import type { KeyRange, RangeRead, RecordVisitor } from '../storage/state/state-scan.js'

@@ -9,8 +9,13 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
-import { RestoreAction, type RestoreEntry, RestoreOutcome, type ShardEntry } from '../../kv/codec/restore-entry.js'
+import { type CommandResult, CommandStatus } from '../../protocol/entries/command.js'
+import {
+  RestoreAction,
+  type RestoreEntry,
+  RestoreOutcome,
+  type ShardEntry,
+} from '../../protocol/entries/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'

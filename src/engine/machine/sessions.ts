@@ -22,9 +22,9 @@ import {
   type CommandResult,
   CommandStatus,
   CommandType,
-} from '../../kv/codec/command.js'
-import { StepOutcome } from '../../kv/codec/commit-step.js'
-import { isExpired } from '../../kv/codec/expiry-entry.js'
+} from '../../protocol/entries/command.js'
+import { StepOutcome } from '../../protocol/entries/commit-step.js'
+import { isExpired } from '../../protocol/entries/expiry-entry.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { RecordType, shardPrefix } from './records/records.js'

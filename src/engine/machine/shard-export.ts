@@ -1,8 +1,8 @@
 /** ShardExport reads a shard that is moving out of the group, in the form in which the other group receives it. */
 
 import { Writer } from '../../base/codec.js'
-import { encodeGuardChange } from '../../kv/codec/command.js'
-import type { MovedRecord, MovedShard } from '../../kv/codec/move-entry.js'
+import { encodeGuardChange } from '../../protocol/entries/command.js'
+import type { MovedRecord, MovedShard } from '../../protocol/entries/move-entry.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, StateRecord } from '../storage/state/record-table.js'
 import { isIndexKey, recordPrefixLength, valueKeyOf } from '../storage/state/state-layout.js'

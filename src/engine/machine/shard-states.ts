@@ -13,8 +13,8 @@
  * 6. A shard's epoch never decreases, and its ownership skips no phase of a move.
  */
 
-import { isClaimName } from '../../kv/claim-keys.js'
-import type { DowntimeEntry } from '../../kv/codec/downtime-entry.js'
+import type { DowntimeEntry } from '../../protocol/entries/downtime-entry.js'
+import { isClaimName } from '../../protocol/keys/claim-keys.js'
 import { InvariantError } from '../../raft/invariant.js'
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'

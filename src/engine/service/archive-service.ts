@@ -13,10 +13,10 @@ import {
   type ArchiveRequest,
   readArchiveRequest,
   writeArchivePage,
-} from '../../kv/codec/archive-protocol.js'
-import { ReplyStatus, type RequestHead } from '../../kv/codec/kv-protocol.js'
+} from '../../protocol/messages/archive-protocol.js'
+import { ReplyStatus, type RequestHead } from '../../protocol/messages/kv-protocol.js'
+import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import { replyCorrupt } from './corrupt-replica.js'
-import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

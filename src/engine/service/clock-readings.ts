@@ -6,8 +6,8 @@
  * 2. Every uncertainty, such as the time that a response has travelled, makes the downtime shorter.
  */
 import type { NodeId } from '../../base/node-id.js'
-import { type SavedClocks, toSavable } from '../../kv/codec/downtime-entry.js'
-import { maxTtlMs } from '../../kv/codec/expiry.js'
+import { type SavedClocks, toSavable } from '../../protocol/entries/downtime-entry.js'
+import { maxTtlMs } from '../../protocol/entries/expiry.js'
 
 /** A saved clock is replaced once it is off by more than this. As much of each downtime is therefore not counted. */
 export const toleranceMs = 250

@@ -12,13 +12,13 @@
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { type Reservation, Reservations } from '../../kv/calls/reservations.js'
+import type { Access, Ticket } from '../../protocol/keys/footprint.js'
 import {
   type ReservationRequest,
   type ReservationResponse,
   ReservationStatus,
   reservationPollMs,
-} from '../../kv/codec/transaction-protocol.js'
-import type { Access, Ticket } from '../../kv/footprint.js'
+} from '../../protocol/messages/transaction-protocol.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
 import type { ServedReplica } from './served-replica.js'
 import { readOrReport } from './served-replica.js'

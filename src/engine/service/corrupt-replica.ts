@@ -4,13 +4,13 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandInBatch, CommandType, readLeaseAction } from '../../kv/codec/command.js'
-import { partsOf, readStep } from '../../kv/codec/commit-step.js'
-import { LeaseAction } from '../../kv/codec/expiry.js'
-import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
-import { readTransaction } from '../../kv/codec/transaction.js'
+import { type CommandInBatch, CommandType, readLeaseAction } from '../../protocol/entries/command.js'
+import { partsOf, readStep } from '../../protocol/entries/commit-step.js'
+import { LeaseAction } from '../../protocol/entries/expiry.js'
+import { readTransaction } from '../../protocol/entries/transaction.js'
+import { ReplyStatus } from '../../protocol/messages/kv-protocol.js'
+import { encodeUnreadable, ReplyCause, type ReplyTo } from '../../protocol/messages/replies.js'
 import type { KvMachine } from '../machine/kv-machine.js'
-import { encodeUnreadable, ReplyCause, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { readOrReport } from './served-replica.js'
 

@@ -16,8 +16,12 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { formatDateMs, type Runtime } from '../../base/runtime.js'
-import { metaGroup } from '../../kv/codec/command.js'
-import { downtimeProtocolVersion, encodeDowntimeEntry, type SavedClocks } from '../../kv/codec/downtime-entry.js'
+import { metaGroup } from '../../protocol/entries/command.js'
+import {
+  downtimeProtocolVersion,
+  encodeDowntimeEntry,
+  type SavedClocks,
+} from '../../protocol/entries/downtime-entry.js'
 import { OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
 import {
   clocksToSave,

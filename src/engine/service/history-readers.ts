@@ -8,8 +8,8 @@
  * 3. The number of readers is limited.
  */
 import { getOrCreate } from '../../base/get-or-create.js'
-import { encodeReleaseEntry } from '../../kv/codec/release-entry.js'
-import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../kv/codec/watch-protocol.js'
+import { encodeReleaseEntry } from '../../protocol/entries/release-entry.js'
+import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../protocol/messages/watch-protocol.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

@@ -10,8 +10,8 @@
  */
 import { CorruptionError } from '../../base/errors.js'
 import type { Cancel } from '../../base/runtime.js'
-import { metaGroup, stampEntry } from '../../kv/codec/command.js'
-import { ReplyStatus, type RequestHead } from '../../kv/codec/kv-protocol.js'
+import { metaGroup, stampEntry } from '../../protocol/entries/command.js'
+import { ReplyStatus, type RequestHead } from '../../protocol/messages/kv-protocol.js'
 import {
   maxHoldMs,
   PinAction,
@@ -19,9 +19,9 @@ import {
   type PinRefusal,
   type PinStep,
   readPinStep,
-} from '../../kv/codec/pin-protocol.js'
+} from '../../protocol/messages/pin-protocol.js'
+import type { ReplyTo } from '../../protocol/messages/replies.js'
 import { maxPins } from '../machine/pins/pins.js'
-import type { ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

@@ -7,19 +7,19 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { ReplyStatus, type ScanRequest, writeReadResult, writeScanPage } from '../../kv/codec/kv-protocol.js'
+import { encloses, textRangeOf } from '../../protocol/keys/footprint.js'
+import { ReplyStatus, type ScanRequest, writeReadResult, writeScanPage } from '../../protocol/messages/kv-protocol.js'
 import {
   PinnedForm,
   PinnedOutcome,
   type PinnedRead,
   readPinnedRead,
   writeKeyExpiry,
-} from '../../kv/codec/pin-protocol.js'
-import { encloses, textRangeOf } from '../../kv/footprint.js'
+} from '../../protocol/messages/pin-protocol.js'
+import { emptyBody, maxReadReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
 import { PinnedReader } from '../machine/pinned-reader.js'
 import type { Pin } from '../machine/pins/pin.js'
 import { isServing, replyCorrupt } from './corrupt-replica.js'
-import { emptyBody, maxReadReplyBytes, type ReplyTo } from './replies.js'
 import type { ScanService } from './scan-service.js'
 import type { ServedReplica } from './served-replica.js'
 import { readOrReport } from './served-replica.js'

@@ -1,6 +1,6 @@
 /** Proposes the log entries that a leader writes by itself, and for which no client waits. */
-import { stampEntry } from '../../kv/codec/command.js'
-import { type ExpiryItem, encodeExpiryEntry } from '../../kv/codec/expiry-entry.js'
+import { stampEntry } from '../../protocol/entries/command.js'
+import { type ExpiryItem, encodeExpiryEntry } from '../../protocol/entries/expiry-entry.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** Resolves to whether the entry was applied. */

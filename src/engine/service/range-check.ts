@@ -9,12 +9,12 @@
  *    already, or is itself among the unapplied entries.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandInBatch, CommandType, isBatchEntry, readBatch } from '../../kv/codec/command.js'
-import { partsOf, readStep, StepMark } from '../../kv/codec/commit-step.js'
-import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expiry-entry.js'
-import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
-import { isRestoreEntry } from '../../kv/codec/restore-entry.js'
-import { contains, type RangeRead } from '../../kv/footprint.js'
+import { type CommandInBatch, CommandType, isBatchEntry, readBatch } from '../../protocol/entries/command.js'
+import { partsOf, readStep, StepMark } from '../../protocol/entries/commit-step.js'
+import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../protocol/entries/expiry-entry.js'
+import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/move-entry.js'
+import { isRestoreEntry } from '../../protocol/entries/restore-entry.js'
+import { contains, type RangeRead } from '../../protocol/keys/footprint.js'
 import { isRevocation } from '../machine/transactions/key-locks.js'
 import type { ServedReplica } from './served-replica.js'
 import { readOrReport } from './served-replica.js'

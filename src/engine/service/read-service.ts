@@ -8,7 +8,7 @@
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { RecentSleep } from '../../base/held-time.js'
-import { metaShard } from '../../kv/codec/command.js'
+import { metaShard } from '../../protocol/entries/command.js'
 import {
   Consistency,
   encodeTimeLeft,
@@ -17,12 +17,12 @@ import {
   type RequestHead,
   readReadKeys,
   type ShardOwners,
-} from '../../kv/codec/kv-protocol.js'
-import { encodeVerdict, readValidation } from '../../kv/codec/transaction-protocol.js'
+} from '../../protocol/messages/kv-protocol.js'
+import { encodeLocked, maxReadReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
+import { encodeVerdict, readValidation } from '../../protocol/messages/transaction-protocol.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { firstLock } from './contention.js'
 import { replyCorrupt } from './corrupt-replica.js'
-import { encodeLocked, maxReadReplyBytes, type ReplyTo } from './replies.js'
 import type { ReadReply, ServedReplica } from './served-replica.js'
 import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

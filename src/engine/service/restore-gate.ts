@@ -5,8 +5,8 @@
  * ended. The first cluster map says so already, so there is no moment at which the empty group serves.
  */
 
-import { metaGroup } from '../../kv/codec/command.js'
-import type { InitialRestore } from '../../kv/codec/ownership.js'
+import { metaGroup } from '../../protocol/entries/command.js'
+import type { InitialRestore } from '../../protocol/messages/ownership.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** @internal Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */

@@ -8,6 +8,7 @@ import { inBackground } from '../../base/background.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
+import { textRangeOf } from '../../protocol/keys/footprint.js'
 import {
   Consistency,
   ReplyStatus,
@@ -15,15 +16,14 @@ import {
   readScanRequest,
   type ScanRequest,
   writeScanPage,
-} from '../../kv/codec/kv-protocol.js'
-import { textRangeOf } from '../../kv/footprint.js'
+} from '../../protocol/messages/kv-protocol.js'
+import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
 import { replyCorrupt } from './corrupt-replica.js'
 import { type ReadService, trackWrites } from './read-service.js'
-import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

@@ -5,11 +5,11 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import type { CommandResult } from '../../kv/codec/command.js'
-import { type Refusal, ReplyStatus } from '../../kv/codec/kv-protocol.js'
+import type { CommandResult } from '../../protocol/entries/command.js'
+import { type Refusal, ReplyStatus } from '../../protocol/messages/kv-protocol.js'
+import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import type { Assent, LeadershipEvidence } from '../../raft/types.js'
 import type { KvMachine } from '../machine/kv-machine.js'
-import { emptyBody, type ReplyTo } from './replies.js'
 
 export type WriteReply = (results: readonly CommandResult[] | null, refusal: Refusal | null) => void
 /**

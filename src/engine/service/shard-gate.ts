@@ -8,6 +8,7 @@
 import { Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { Limits } from '../../protocol/limits.js'
 import {
   Consistency,
   ReplyStatus,
@@ -15,12 +16,11 @@ import {
   type ShardOwner,
   type ShardOwners,
   writeOwners,
-} from '../../kv/codec/kv-protocol.js'
-import type { Ownership } from '../../kv/codec/ownership.js'
-import type { Limits } from '../../kv/limits.js'
+} from '../../protocol/messages/kv-protocol.js'
+import type { Ownership } from '../../protocol/messages/ownership.js'
+import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { Contention } from './contention.js'
-import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { refuse } from './served-replica.js'
 

@@ -10,8 +10,8 @@
  */
 import { NoSpaceError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { CommandInBatch } from '../../kv/codec/command.js'
-import type { Ownership } from '../../kv/codec/ownership.js'
+import type { CommandInBatch } from '../../protocol/entries/command.js'
+import type { Ownership } from '../../protocol/messages/ownership.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import { ReserveBudget } from './reserve-budget.js'
 import type { ServedReplica } from './served-replica.js'

@@ -18,8 +18,8 @@ import {
   readBatch,
   writeBatchHeader,
   writeCommand,
-} from '../../kv/codec/command.js'
-import { encodeTransaction } from '../../kv/codec/transaction.js'
+} from '../../protocol/entries/command.js'
+import { encodeTransaction } from '../../protocol/entries/transaction.js'
 
 /** It has a result body and no effect, so a session stores `again` for it. */
 const placeholder: Omit<Command, 'sequence' | 'shard'> = {

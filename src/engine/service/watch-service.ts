@@ -15,9 +15,10 @@
 import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Refusal, RequestHead } from '../../kv/codec/kv-protocol.js'
-import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
-import { encodeRetentionEntry } from '../../kv/codec/retention-entry.js'
+import { encodeRetentionEntry } from '../../protocol/entries/retention-entry.js'
+import type { Refusal, RequestHead } from '../../protocol/messages/kv-protocol.js'
+import { ReplyStatus } from '../../protocol/messages/kv-protocol.js'
+import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import {
   encodeOldest,
   encodeWatchPage,
@@ -25,11 +26,10 @@ import {
   readWatchRequest,
   type WatchRequest,
   type WatchSection,
-} from '../../kv/codec/watch-protocol.js'
+} from '../../protocol/messages/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
 import { isServing, replyCorrupt } from './corrupt-replica.js'
 import { HistoryReaders } from './history-readers.js'
-import { emptyBody, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

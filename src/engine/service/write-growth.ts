@@ -6,11 +6,11 @@
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { type CommandInBatch, CommandType } from '../../kv/codec/command.js'
-import { partsOf, readStep } from '../../kv/codec/commit-step.js'
-import { readTransaction, runTransaction } from '../../kv/codec/transaction.js'
-import type { KeyWrite } from '../../kv/footprint.js'
-import { isCatalogName } from '../../kv/reserved-keys.js'
+import { type CommandInBatch, CommandType } from '../../protocol/entries/command.js'
+import { partsOf, readStep } from '../../protocol/entries/commit-step.js'
+import { readTransaction, runTransaction } from '../../protocol/entries/transaction.js'
+import type { KeyWrite } from '../../protocol/keys/footprint.js'
+import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
 import { meetsConditions } from '../machine/commands.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 

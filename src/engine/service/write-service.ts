@@ -18,15 +18,15 @@ import {
   isNoSpace,
   readBatch,
   stampEntry,
-} from '../../kv/codec/command.js'
-import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../kv/codec/commit-step.js'
-import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../kv/codec/kv-protocol.js'
-import { guardProtocolVersion } from '../../kv/index-guards.js'
-import { isCatalogName } from '../../kv/reserved-keys.js'
+} from '../../protocol/entries/command.js'
+import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../protocol/entries/commit-step.js'
+import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
+import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
+import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../protocol/messages/kv-protocol.js'
+import { maxReplyBytes, noSpacePrefix, type ReplyTo } from '../../protocol/messages/replies.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
-import { maxReplyBytes, noSpacePrefix, type ReplyTo } from './replies.js'
 import type { ServedReplica, WriteReply } from './served-replica.js'
 import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'

@@ -6,7 +6,7 @@
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { workOf } from '../../base/store-work.js'
-import { maxLimits, type WriteLimits } from '../limits.js'
+import { maxLimits, type WriteLimits } from '../../protocol/limits.js'
 import { leastBytesOf } from './copies.js'
 
 type BatchLimits = Pick<WriteLimits, 'maxBatchOperations' | 'maxBatchBytes'>

@@ -13,10 +13,12 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
 import { checkArgument, checkPart, noOptions } from '../../base/options/options.js'
-import type { CommandFence } from '../codec/command.js'
-import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
-import { isInteger } from '../codec/integer.js'
-import { type KeyCondition, type Step, StepKind, type Transaction } from '../codec/transaction.js'
+import type { CommandFence } from '../../protocol/entries/command.js'
+import { maxTtlMs, type WantedLifetime } from '../../protocol/entries/expiry.js'
+import { isInteger } from '../../protocol/entries/integer.js'
+import { type KeyCondition, type Step, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
+import { shardOf } from '../../protocol/keys/sharding.js'
+import { pendingLimits, type WriteLimits } from '../../protocol/limits.js'
 import type {
   BatchOperation,
   Compare,
@@ -28,9 +30,7 @@ import type {
   TxnRequest,
   ValueLike,
 } from '../kv.js'
-import { pendingLimits, type WriteLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
-import { shardOf } from '../sharding.js'
 import { BatchSize } from './batch-size.js'
 import { copyBytes, leastBytesOf } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'

@@ -12,6 +12,7 @@ import { checkArgument, checkOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
 import { workOf } from '../../base/store-work.js'
+import { maxLimits } from '../../protocol/limits.js'
 import type { ManyUpdater } from '../extended-kv.js'
 import type {
   BatchOperation,
@@ -29,7 +30,6 @@ import type {
   WaitOptions,
   WriteResult,
 } from '../kv.js'
-import { maxLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
 import { BatchSize } from './batch-size.js'
 import { copy, copyBytes, leastBytesOf } from './copies.js'

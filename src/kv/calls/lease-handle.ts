@@ -26,7 +26,7 @@ import { waitShape } from '../../base/options/option-kinds.js'
 import { checkOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { LeaseAction, leaseIdBytes, maxTtlMs } from '../codec/expiry.js'
+import { LeaseAction, leaseIdBytes, maxTtlMs } from '../../protocol/entries/expiry.js'
 import type { Lease, LeaseOptions, WaitOptions } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 

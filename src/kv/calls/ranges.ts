@@ -2,10 +2,10 @@
 
 import { keyAfter, prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import type { KeyRange } from '../codec/range-index.js'
-import type { TextRange } from '../footprint.js'
+import type { TextRange } from '../../protocol/keys/footprint.js'
+import type { KeyRange } from '../../protocol/keys/range-index.js'
+import type { Limits } from '../../protocol/limits.js'
 import type { KeyLike, ScanOptions, WatchOptions } from '../kv.js'
-import type { Limits } from '../limits.js'
 import { copy, copyBytes } from './copies.js'
 
 /** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */

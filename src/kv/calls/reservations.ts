@@ -8,7 +8,7 @@
  * 2. Reservations affect only the order of attempts, never their results, so they may expire or be lost at any time.
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Access, AccessTable, type Ticket } from '../footprint.js'
+import { type Access, AccessTable, type Ticket } from '../../protocol/keys/footprint.js'
 
 function isEarlier(one: Ticket, other: Ticket): boolean {
   return one.number < other.number || (one.number === other.number && one.owner < other.owner)

@@ -4,8 +4,9 @@
  *
  * Invariant: the number of shards is read for each call, because it may change when a node joins its cluster.
  */
-import type { CommandFence } from '../codec/command.js'
-import type { KeyRange } from '../codec/range-index.js'
+import type { CommandFence } from '../../protocol/entries/command.js'
+import type { KeyRange } from '../../protocol/keys/range-index.js'
+import type { WriteLimits } from '../../protocol/limits.js'
 import type {
   BatchOperation,
   FenceOptions,
@@ -16,7 +17,6 @@ import type {
   WatchOptions,
   WriteOptions,
 } from '../kv.js'
-import type { WriteLimits } from '../limits.js'
 import {
   batchOf,
   checkCount,

@@ -10,7 +10,7 @@
 import { toBytes, toLatin1 } from '../../base/bytes.js'
 import { type KeyAccess, KeyOrder } from '../../base/key-order.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Access, accessOf, contains } from '../footprint.js'
+import { type Access, accessOf, contains } from '../../protocol/keys/footprint.js'
 import type { KeyLike } from '../kv.js'
 
 export interface Turn {

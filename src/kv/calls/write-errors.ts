@@ -7,7 +7,7 @@
 import { ConditionFailedError } from '../../base/errors.js'
 import type { PartialOptions } from '../../base/options/option-kinds.js'
 import { printableKey } from '../../base/printable.js'
-import type { CommandFence } from '../codec/command.js'
+import type { CommandFence } from '../../protocol/entries/command.js'
 import type { WriteOptions, WriteResult } from '../kv.js'
 
 export function conditionError(

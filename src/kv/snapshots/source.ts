@@ -1,10 +1,10 @@
 /** What a snapshot needs from its store, and the id with which another process adopts it. */
 import { crc32 } from 'node:zlib'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { type KeyExpiry, pinGraceMs } from '../codec/pin-protocol.js'
-import { isEmptyRange, type TextRange } from '../footprint.js'
+import { isEmptyRange, type TextRange } from '../../protocol/keys/footprint.js'
+import { indexPrefix } from '../../protocol/keys/reserved-keys.js'
+import { type KeyExpiry, pinGraceMs } from '../../protocol/messages/pin-protocol.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
-import { indexPrefix } from '../reserved-keys.js'
 
 /** How often a reader renews its snapshot. */
 export const renewalMs = pinGraceMs / 6

@@ -1,7 +1,14 @@
 /** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. */
+
+import {
+  type Footprint,
+  type KeyRead,
+  type KeyWrite,
+  keepExpiry,
+  type TextRange,
+} from '../../protocol/keys/footprint.js'
 import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
-import { type Footprint, type KeyRead, type KeyWrite, keepExpiry, type TextRange } from '../footprint.js'
 import type { KeyValue, KV, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
 import type { SnapshotContext } from '../snapshots/open-snapshot.js'
 import type { TransactionFunction } from '../transaction.js'

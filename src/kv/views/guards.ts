@@ -1,5 +1,5 @@
 /**
- * Keeps the guard of a view (../index-guards.ts) in line with its catalog. None of it needs the application's functions.
+ * Keeps the guard of a view (../../protocol/keys/index-guards.ts) in line with its catalog. None of it needs the application's functions.
  *
  * Invariants:
  * 1. A record says `isGuarded` only after the guard has been set for a revision of the catalog that lists it.
@@ -10,8 +10,8 @@
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
+import type { IndexGuard } from '../../protocol/keys/index-guards.js'
 import { guardsOf } from '../guard-backend.js'
-import type { IndexGuard } from '../index-guards.js'
 import type { KV, WaitOptions } from '../kv.js'
 import {
   type Catalog,

@@ -6,9 +6,9 @@
  */
 import { createHash } from 'node:crypto'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { maxTtlMs } from '../codec/expiry.js'
+import { maxTtlMs } from '../../protocol/entries/expiry.js'
+import { indexPrefix } from '../../protocol/keys/reserved-keys.js'
 import type { KeyValue } from '../kv.js'
-import { indexPrefix } from '../reserved-keys.js'
 import type { IndexRecord } from './catalog.js'
 import { encodeParts } from './key-parts.js'
 

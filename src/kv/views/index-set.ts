@@ -11,10 +11,10 @@ import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
 import { warnOnce } from '../../base/warn-once.js'
+import type { KeyWrite } from '../../protocol/keys/footprint.js'
+import { indexPrefix } from '../../protocol/keys/reserved-keys.js'
 import type { ExtendedKV } from '../extended-kv.js'
-import type { KeyWrite } from '../footprint.js'
 import type { KeyValue } from '../kv.js'
-import { indexPrefix } from '../reserved-keys.js'
 import {
   type Catalog,
   currentRecords,

@@ -11,6 +11,8 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { checkOptions, noOptions } from '../../base/options/options.js'
 import { workOf } from '../../base/store-work.js'
+import { tagOf } from '../../protocol/keys/sharding.js'
+import { maxLimits } from '../../protocol/limits.js'
 import { copy, copyBytes, leastBytesOf } from '../calls/copies.js'
 import { expiryOf, expirySourceOf, incrementBy, listOf } from '../calls/kv-arguments.js'
 import {
@@ -46,9 +48,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv.js'
-import { maxLimits } from '../limits.js'
 import { kvShapes } from '../option-shapes.js'
-import { tagOf } from '../sharding.js'
 import type { Transaction } from '../transaction.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { writeChanges } from '../transactions/run-update.js'

@@ -14,7 +14,7 @@ import { asBuffer } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
-import { maxLimits } from '../../kv/limits.js'
+import { maxLimits } from '../../protocol/limits.js'
 import type { Pair } from './pair-file.js'
 import type { SortedPair } from './pair-sorter.js'
 

@@ -21,7 +21,7 @@
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Compare, KeyValue, KV, TxnOperation, WaitOptions } from '../../kv/kv.js'
-import { jobRecordPrefix as prefix } from '../../kv/reserved-keys.js'
+import { jobRecordPrefix as prefix } from '../../protocol/keys/reserved-keys.js'
 import type { RunnerContext, StoreContext } from '../api/runner-context.js'
 import type { RecordTiming } from '../api/timing.js'
 import {

@@ -1,6 +1,6 @@
 /** ClientContext is what the parts of a KV client share. A local store has one too, so it includes no messenger. */
 import type { Runtime } from '../../base/runtime.js'
-import type { Limits } from '../../kv/limits.js'
+import type { Limits } from '../../protocol/limits.js'
 import type { Router } from '../router.js'
 
 export interface ClientContext {

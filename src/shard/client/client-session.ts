@@ -16,7 +16,7 @@
 import type { Writer } from '../../base/codec.js'
 import type { Runtime } from '../../base/runtime.js'
 import { lowerBound } from '../../base/sorted-keys.js'
-import { type CommandResult, sessionIdBytes, writeBatchHeader, writeCommand } from '../../kv/codec/command.js'
+import { type CommandResult, sessionIdBytes, writeBatchHeader, writeCommand } from '../../protocol/entries/command.js'
 import type { WriteOperation } from './operations.js'
 
 /** The first session start is the wall-clock time, which may be wrong. This cap leaves room for many increases. */

@@ -8,7 +8,7 @@
  * 2. Requests are moved to a new leader only from a silent node. Any other node answers them itself.
  */
 import type { NodeId } from '../../base/node-id.js'
-import { idlePollWaitMs } from '../../kv/codec/watch-protocol.js'
+import { idlePollWaitMs } from '../../protocol/messages/watch-protocol.js'
 import type { ClientContext } from './client-context.js'
 import type { GroupRoute } from './group-route.js'
 import { LeaderSearch } from './leader-search.js'

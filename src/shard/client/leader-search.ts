@@ -6,7 +6,7 @@
  */
 import { asBuffer } from '../../base/bytes.js'
 import type { NodeId } from '../../base/node-id.js'
-import { ReplyStatus, RequestKind } from '../../kv/codec/kv-protocol.js'
+import { ReplyStatus, RequestKind } from '../../protocol/messages/kv-protocol.js'
 import type { ClientContext } from './client-context.js'
 import type { RequestChannel } from './request-channel.js'
 

@@ -9,7 +9,7 @@
  */
 import { QuorateError } from '../../base/errors.js'
 import { Histogram } from '../../base/histogram.js'
-import { CommandType, metaShard } from '../../kv/codec/command.js'
+import { CommandType, metaShard } from '../../protocol/entries/command.js'
 import { JoinedError, type Operation, ShardsMovedError } from './operations.js'
 
 /** An application can abort a call with an error whose code it has invented. */

@@ -8,20 +8,27 @@ import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableE
 import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
+import type { KeyValue, ReadOptions, WaitOptions } from '../../kv/kv.js'
 import {
   type Command,
   type CommandFence,
   type CommandResult,
   CommandStatus,
   CommandType,
-} from '../../kv/codec/command.js'
-import { actionOf, StepAction } from '../../kv/codec/commit-step.js'
-import { maxLeaseKeys, type WantedLifetime } from '../../kv/codec/expiry.js'
-import type { Consistency, KeyResult, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../kv/codec/kv-protocol.js'
-import { maxResultBytes, readTransaction, StepKind } from '../../kv/codec/transaction.js'
-import type { ReservationResponse } from '../../kv/codec/transaction-protocol.js'
-import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
-import type { KeyValue, ReadOptions, WaitOptions } from '../../kv/kv.js'
+} from '../../protocol/entries/command.js'
+import { actionOf, StepAction } from '../../protocol/entries/commit-step.js'
+import { maxLeaseKeys, type WantedLifetime } from '../../protocol/entries/expiry.js'
+import { maxResultBytes, readTransaction, StepKind } from '../../protocol/entries/transaction.js'
+import type {
+  Consistency,
+  KeyResult,
+  ReadKey,
+  ReadResult,
+  ScanPage,
+  ScanRequest,
+} from '../../protocol/messages/kv-protocol.js'
+import type { ReservationResponse } from '../../protocol/messages/transaction-protocol.js'
+import type { WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
 
 const ignore = () => {}
 

@@ -10,9 +10,9 @@ import {
   readTimeLeft,
   writeReadKeys,
   writeScanRequest,
-} from '../../kv/codec/kv-protocol.js'
-import { readReservationResponse, readVerdict } from '../../kv/codec/transaction-protocol.js'
-import { readWatchPage, writeWatchRequest } from '../../kv/codec/watch-protocol.js'
+} from '../../protocol/messages/kv-protocol.js'
+import { readReservationResponse, readVerdict } from '../../protocol/messages/transaction-protocol.js'
+import { readWatchPage, writeWatchRequest } from '../../protocol/messages/watch-protocol.js'
 import type {
   Operation,
   ReadOperation,

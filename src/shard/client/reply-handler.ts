@@ -13,8 +13,9 @@ import type { Reader } from '../../base/codec.js'
 import { CorruptionError, NoSpaceError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
 import { queueMicrotask } from '../../base/runtime.js'
-import { describeCause, noSpacePrefix, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
-import { type CommandResult, CommandStatus, isNoSpace, lockedVersion } from '../../kv/codec/command.js'
+import type { ReadPosition } from '../../kv/kv.js'
+import { type CommandResult, CommandStatus, isNoSpace, lockedVersion } from '../../protocol/entries/command.js'
+import type { IndexGuard } from '../../protocol/keys/index-guards.js'
 import {
   ReplyStatus,
   RequestKind,
@@ -23,10 +24,9 @@ import {
   readResults,
   type ShardOwner,
   type ShardOwners,
-} from '../../kv/codec/kv-protocol.js'
-import { HistoryMissingError, readOldest } from '../../kv/codec/watch-protocol.js'
-import type { IndexGuard } from '../../kv/index-guards.js'
-import type { ReadPosition } from '../../kv/kv.js'
+} from '../../protocol/messages/kv-protocol.js'
+import { describeCause, noSpacePrefix, ReplyCause, readUnreadable } from '../../protocol/messages/replies.js'
+import { HistoryMissingError, readOldest } from '../../protocol/messages/watch-protocol.js'
 import type { ClientContext } from './client-context.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'

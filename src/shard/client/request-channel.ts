@@ -16,7 +16,7 @@ import {
   type RequestHead,
   RequestKind,
   writeRequestHead,
-} from '../../kv/codec/kv-protocol.js'
+} from '../../protocol/messages/kv-protocol.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger-types.js'
 import type { Address } from '../../transport/transport.js'

@@ -4,9 +4,9 @@
  * Invariant: the operation has never been sent, so no group has seen its old shard.
  */
 import { crossShard } from '../../kv/calls/kv-arguments.js'
-import { CommandType, metaShard } from '../../kv/codec/command.js'
-import { readTransaction, type Transaction } from '../../kv/codec/transaction.js'
-import { shardOf } from '../../kv/sharding.js'
+import { CommandType, metaShard } from '../../protocol/entries/command.js'
+import { readTransaction, type Transaction } from '../../protocol/entries/transaction.js'
+import { shardOf } from '../../protocol/keys/sharding.js'
 import { JoinedError, type Operation, shardOfOperation } from './operations.js'
 
 /**

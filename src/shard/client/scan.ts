@@ -10,10 +10,10 @@
 import { commonLength, copyOf, keyAfter } from '../../base/bytes.js'
 import { withBufferedItems } from '../../base/public-calls.js'
 import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
-import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { KeyValue, ScanOptions } from '../../kv/kv.js'
-import type { Limits } from '../../kv/limits.js'
+import type { KeyRange } from '../../protocol/keys/range-index.js'
+import type { Limits } from '../../protocol/limits.js'
+import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import { JoinedError, ShardsMovedError } from './operations.js'
 
 const firstPageEntries = 128

@@ -8,7 +8,7 @@
 import { IdMap } from '../../base/id-map.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
-import { RequestKind } from '../../kv/codec/kv-protocol.js'
+import { RequestKind } from '../../protocol/messages/kv-protocol.js'
 import type { GroupRoute } from './group-route.js'
 import type { Operation } from './operations.js'
 

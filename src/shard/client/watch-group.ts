@@ -20,7 +20,7 @@ import { RefusedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
-import { noRun } from '../../kv/codec/run-entry.js'
+import { noRun } from '../../protocol/entries/run-entry.js'
 import {
   type HistoryEvent,
   HistoryMissingError,
@@ -30,7 +30,7 @@ import {
   type RunClaim,
   readerGraceMs,
   type WatchPage,
-} from '../../kv/codec/watch-protocol.js'
+} from '../../protocol/messages/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
 import { claimsOf, isDisowned, isSame, type Position, type Positions } from './watch-positions.js'
 import { WatchSyncs } from './watch-syncs.js'

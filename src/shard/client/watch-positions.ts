@@ -5,8 +5,8 @@
  * Invariant: a position takes the run of a page only if the poll has carried the position's claim. The new run then
  * vouches for everything that the old one did.
  */
-import { noRun } from '../../kv/codec/run-entry.js'
-import type { OldestPosition, RunClaim } from '../../kv/codec/watch-protocol.js'
+import { noRun } from '../../protocol/entries/run-entry.js'
+import type { OldestPosition, RunClaim } from '../../protocol/messages/watch-protocol.js'
 
 export interface Position {
   /** All events up to this revision have been delivered. */

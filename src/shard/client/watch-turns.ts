@@ -2,7 +2,7 @@
  * PollTurns chooses where a group's next poll starts. A page serves only the watches that it reaches, so after each one
  * it is the turn of the nearest watches beyond it, and then of the lowest again.
  */
-import type { WatchPage, WatchPosition } from '../../kv/codec/watch-protocol.js'
+import type { WatchPage, WatchPosition } from '../../protocol/messages/watch-protocol.js'
 import type { Positions } from './watch-positions.js'
 
 type PollPosition = WatchPosition & { readonly after: number }

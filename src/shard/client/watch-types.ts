@@ -1,7 +1,7 @@
 /** The interfaces between the parts of a client's watches: the stream of each watch, the hub, and the group pollers. */
 import type { Runtime } from '../../base/runtime.js'
-import type { RangeIndex } from '../../kv/codec/range-index.js'
-import type { HistoryEvent, OldestPosition, WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
+import type { RangeIndex } from '../../protocol/keys/range-index.js'
+import type { HistoryEvent, OldestPosition, WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
 
 /** A watch, as the hub and the group pollers see it. WatchStream implements it. */
 export interface WatchSubscriber {

@@ -23,9 +23,9 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
-import { metaGroup } from '../../kv/codec/command.js'
-import type { InitialRestore } from '../../kv/codec/ownership.js'
-import { guardProtocolVersion } from '../../kv/index-guards.js'
+import { metaGroup } from '../../protocol/entries/command.js'
+import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
+import type { InitialRestore } from '../../protocol/messages/ownership.js'
 import type { Address } from '../../transport/transport.js'
 
 /** A member of a cluster. */

@@ -6,7 +6,7 @@
  * They may return, so their absence neither closes a group nor offsets an operator's removal of one.
  */
 
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import type { ClusterMap } from './cluster-map.js'
 import { maxGroups } from './map-checks.js'
 

@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import type { BootstrapOptions, ClusterMap, ClusterNode, MapNode } from './cluster-map.js'
 import { defaultGroups } from './group-count.js'
 import { checkInitialMembers, checkInteger, maxGroups, maxNodes, maxReplicas, maxShards } from './map-checks.js'

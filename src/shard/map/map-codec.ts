@@ -11,7 +11,7 @@ import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import { checkTimers, type Timers } from '../../base/timers.js'
-import { metaGroup } from '../../kv/codec/command.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import type { ClusterGroup, ClusterMap, MapNode } from './cluster-map.js'
 import {
   checkAddress,

@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto'
 import { writeFile } from 'node:fs/promises'
 import { BackupEncoder } from '../../../src/backup/format.js'
 import { Writer } from '../../../src/base/codec.js'
-import { writeSavedEntry } from '../../../src/kv/codec/saved-entry.js'
+import { writeSavedEntry } from '../../../src/protocol/entries/saved-entry.js'
 
 /** The value of the key `counter` in every backup. */
 export const savedCount = 1000n

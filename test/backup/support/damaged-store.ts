@@ -9,8 +9,8 @@ import { ClassicLevel } from 'classic-level'
 import { readBackup } from '../../../src/backup/format.js'
 import { readManifest } from '../../../src/engine/storage/leveldb/manifest.js'
 import { openLocal, type SalvageFinding, type SalvageSummary, salvageLocal } from '../../../src/index.js'
-import type { SavedEntry } from '../../../src/kv/codec/saved-entry.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import type { SavedEntry } from '../../../src/protocol/entries/saved-entry.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
 export const shards = 8

@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
-import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
+import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/protocol/entries/move-entry.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../../../src/shard/leaders.js'
 import { keys, labShards, type ShardLab, shardOfKey } from '../../labs/support/shard-lab.js'

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import type { Administration } from '../../../src/cluster/administration.js'
 import { Replica } from '../../../src/engine/replica.js'
-import { isMoveEntry, MoveAction, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
+import { isMoveEntry, MoveAction, readMoveEntry } from '../../../src/protocol/entries/move-entry.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { keyOf, mib, type SlowLab, slowScenario as scenario } from '../../labs/support/slow-lab.js'

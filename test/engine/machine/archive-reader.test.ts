@@ -3,9 +3,13 @@ import { expect } from 'chai'
 import { ArchiveReader } from '../../../src/engine/machine/archive-reader.js'
 import { HistoryBlock } from '../../../src/engine/machine/records/history-block.js'
 import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
-import { refusedParts } from '../../../src/engine/service/access.js'
-import { ArchiveForm, encodeArchiveRequest, readArchiveRequest } from '../../../src/kv/codec/archive-protocol.js'
-import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
+import { refusedParts } from '../../../src/protocol/messages/access.js'
+import {
+  ArchiveForm,
+  encodeArchiveRequest,
+  readArchiveRequest,
+} from '../../../src/protocol/messages/archive-protocol.js'
+import { RequestKind } from '../../../src/protocol/messages/kv-protocol.js'
 
 const requestOf = (after: number, until: number) =>
   encodeArchiveRequest({ form: ArchiveForm.changes, shards: [0], after: [after], until: [until] })

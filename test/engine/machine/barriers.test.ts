@@ -1,8 +1,8 @@
 /** Tests a group's side of backup barriers, and the restore of a new group from a backup. */
 import { expect } from 'chai'
-import { BarrierAction, encodeBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
-import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
-import { encodeRestoreEntry, RestoreAction, type RestoreStep } from '../../../src/kv/codec/restore-entry.js'
+import { BarrierAction, encodeBarrierEntry } from '../../../src/protocol/entries/barrier-entry.js'
+import { CommandStatus, CommandType } from '../../../src/protocol/entries/command.js'
+import { encodeRestoreEntry, RestoreAction, type RestoreStep } from '../../../src/protocol/entries/restore-entry.js'
 import {
   encodeCommands,
   type MachineFixture,

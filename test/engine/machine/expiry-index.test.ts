@@ -9,12 +9,12 @@ import {
   encodeLeaseAction,
   metaShard,
   stampEntry,
-} from '../../../src/kv/codec/command.js'
-import { LeaseAction, leaseIdBytes, maxLeaseKeys } from '../../../src/kv/codec/expiry.js'
-import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
-import { encodeTransaction, type Step, StepKind } from '../../../src/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/entries/command.js'
+import { LeaseAction, leaseIdBytes, maxLeaseKeys } from '../../../src/protocol/entries/expiry.js'
+import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/protocol/entries/expiry-entry.js'
+import { encodeTransaction, type Step, StepKind } from '../../../src/protocol/entries/transaction.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import { until } from '../../support/conditions.js'
 import { testShards } from '../support/engine-fixture.js'
 import { encodeCommands, type PartialCommand } from '../support/machine-fixture.js'

@@ -17,9 +17,9 @@ import {
   readBatch,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/kv/codec/command.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from '../support/state-owner.js'
 

@@ -1,8 +1,13 @@
 /** Tests the steps of a shard move on two state machines. Each step may be repeated or arrive late. */
 import { expect } from 'chai'
 import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
-import { CommandStatus, CommandType, encodeGuardChange } from '../../../src/kv/codec/command.js'
-import { encodeMoveEntry, MoveAction, type MovedRecord, type MoveStep } from '../../../src/kv/codec/move-entry.js'
+import { CommandStatus, CommandType, encodeGuardChange } from '../../../src/protocol/entries/command.js'
+import {
+  encodeMoveEntry,
+  MoveAction,
+  type MovedRecord,
+  type MoveStep,
+} from '../../../src/protocol/entries/move-entry.js'
 import { encodeCommands, type MachineFixture, shardOfKey, withMachine } from '../support/machine-fixture.js'
 
 const key = 'k'

@@ -4,8 +4,8 @@ import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { PinnedReader } from '../../../src/engine/machine/pinned-reader.js'
-import { CommandType, stampEntry } from '../../../src/kv/codec/command.js'
-import { ScanForm, type ScanRequest, writeReadKeys } from '../../../src/kv/codec/kv-protocol.js'
+import { CommandType, stampEntry } from '../../../src/protocol/entries/command.js'
+import { ScanForm, type ScanRequest, writeReadKeys } from '../../../src/protocol/messages/kv-protocol.js'
 import {
   encodePinStep,
   PinAction,
@@ -15,7 +15,7 @@ import {
   readPinnedRead,
   readPinStep,
   writePinnedHead,
-} from '../../../src/kv/codec/pin-protocol.js'
+} from '../../../src/protocol/messages/pin-protocol.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 import {

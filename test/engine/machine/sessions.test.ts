@@ -1,9 +1,9 @@
 /** Tests session expiry: which records a shard deletes, which requests it then refuses, and what that costs. */
 import { expect } from 'chai'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
-import { CommandStatus, stampEntry } from '../../../src/kv/codec/command.js'
-import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { CommandStatus, stampEntry } from '../../../src/protocol/entries/command.js'
+import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/protocol/entries/expiry-entry.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { sized } from '../../support/thorough.js'
 import { testShards } from '../support/engine-fixture.js'
 import { type TimeFixture, withTime } from '../support/time-fixture.js'

@@ -1,5 +1,5 @@
 /** Tests that counting a shard's keys raises no false alarm while the shard is being written. */
-import { CommandType } from '../../../src/kv/codec/command.js'
+import { CommandType } from '../../../src/protocol/entries/command.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 import { encodeCommands, shardOfKey, withMachine } from '../support/machine-fixture.js'

@@ -10,7 +10,9 @@ import { KvService } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
-import { CommandType, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
+import { CommandType, writeBatchHeader, writeCommand } from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import {
   Consistency,
   ReplyStatus,
@@ -23,10 +25,8 @@ import {
   writeReadKeys,
   writeRequestHead,
   writeScanRequest,
-} from '../../../src/kv/codec/kv-protocol.js'
-import type { Ownership } from '../../../src/kv/codec/ownership.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/messages/kv-protocol.js'
+import type { Ownership } from '../../../src/protocol/messages/ownership.js'
 import type { LeadershipEvidence } from '../../../src/raft/types.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { Channel, type MessengerFace } from '../../../src/transport/rpc/messenger.js'

@@ -1,8 +1,8 @@
 /** The unapplied entries that name no keys. The node simulator's injected bugs cover those that do. */
 import { expect } from 'chai'
 import { RangeCheck } from '../../../src/engine/service/range-check.js'
-import { encodeMoveEntry, MoveAction } from '../../../src/kv/codec/move-entry.js'
-import { encodeRestoreEntry, RestoreAction } from '../../../src/kv/codec/restore-entry.js'
+import { encodeMoveEntry, MoveAction } from '../../../src/protocol/entries/move-entry.js'
+import { encodeRestoreEntry, RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
 
 describe('RangeCheck', () => {
   function changeBehind(entries: Uint8Array[] | null) {

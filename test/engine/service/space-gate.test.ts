@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import type { ServedReplica } from '../../../src/engine/service/served-replica.js'
 import { SpaceGate } from '../../../src/engine/service/space-gate.js'
-import type { Ownership } from '../../../src/kv/codec/ownership.js'
+import type { Ownership } from '../../../src/protocol/messages/ownership.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
 describe('SpaceGate', () => {

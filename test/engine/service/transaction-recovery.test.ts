@@ -2,8 +2,8 @@
 import { expect } from 'chai'
 import { Contention } from '../../../src/engine/service/contention.js'
 import { ExpiryService } from '../../../src/engine/service/expiry.js'
-import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
-import { recoveryDelayMs, StepAction, transactionIdBytes } from '../../../src/kv/codec/commit-step.js'
+import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../../../src/protocol/entries/barrier-entry.js'
+import { recoveryDelayMs, StepAction, transactionIdBytes } from '../../../src/protocol/entries/commit-step.js'
 import { withTime } from '../support/time-fixture.js'
 
 describe('the recovery of transactions', () => {

@@ -10,17 +10,17 @@ import type { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
-import { stampEntry } from '../../../src/kv/codec/command.js'
-import { ReplyStatus, RequestKind } from '../../../src/kv/codec/kv-protocol.js'
-import type { Ownership } from '../../../src/kv/codec/ownership.js'
+import { stampEntry } from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
+import { ReplyStatus, RequestKind } from '../../../src/protocol/messages/kv-protocol.js'
+import type { Ownership } from '../../../src/protocol/messages/ownership.js'
 import {
   readOldest,
   readWatchPage,
   type WatchRequest,
   writeWatchRequest,
-} from '../../../src/kv/codec/watch-protocol.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/messages/watch-protocol.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { EngineFixture, ManualMessenger, putBatch, singleMemberTimers, testShards } from '../support/engine-fixture.js'

@@ -7,9 +7,14 @@ import { decodeRecord, RecordType, shardPrefix } from '../../../src/engine/machi
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
-import { type Command, type CommandResult, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
-import { encodeRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import {
+  type Command,
+  type CommandResult,
+  writeBatchHeader,
+  writeCommand,
+} from '../../../src/protocol/entries/command.js'
+import { encodeRetentionEntry } from '../../../src/protocol/entries/retention-entry.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from './state-owner.js'
 

@@ -21,9 +21,9 @@ import {
   stampEntry,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/kv/codec/command.js'
-import type { LeaseAction, WantedLifetime } from '../../../src/kv/codec/expiry.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/entries/command.js'
+import type { LeaseAction, WantedLifetime } from '../../../src/protocol/entries/expiry.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { testShards } from './engine-fixture.js'

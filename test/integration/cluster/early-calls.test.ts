@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { type BootstrapOptions, fromKv, type Node, toArray, type Watch } from '../../../src/index.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { Queue } from '../../../src/queue/index.js'
 import { failureOf } from '../../support/conditions.js'
 import { withSite } from '../../support/site.js'

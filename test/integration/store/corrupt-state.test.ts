@@ -9,7 +9,7 @@ import { expect } from 'chai'
 import { verifyFiles } from '../../../src/engine/storage/leveldb/corruption/verify-files.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { CorruptionError, type MemberOptions, type Node, openLocal } from '../../../src/index.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import {
   flipBitInCheckpoints,

@@ -4,8 +4,8 @@
  */
 
 import type { Node } from '../../../src/index.js'
-import { maxResultBytes } from '../../../src/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
+import { maxResultBytes } from '../../../src/protocol/entries/transaction.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster } from '../../support/cluster.js'

@@ -7,7 +7,7 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type Node, openNode, type WatchDelete, type WatchEvent, type WatchPut } from '../../../src/index.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { withCluster } from '../../support/cluster.js'

@@ -2,7 +2,7 @@
 
 import { Seams } from '../../../sim/nodes/seams.js'
 import { openNode } from '../../../src/index.js'
-import { StepAction } from '../../../src/kv/codec/commit-step.js'
+import { StepAction } from '../../../src/protocol/entries/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { tcp } from '../../../src/transport/tcp.js'
 

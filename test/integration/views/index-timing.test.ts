@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import type { Store } from '../../../src/index.js'
-import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
+import { RequestKind } from '../../../src/protocol/messages/kv-protocol.js'
 import { DirectChannel } from '../../../src/shard/client/request-channel.js'
 import { withSimulatedCluster } from '../../cluster/check/support.js'
 import { collect, outcomeOf, storedEntries } from './support.js'

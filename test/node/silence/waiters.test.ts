@@ -5,7 +5,7 @@
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import type { Node } from '../../../src/index.js'
-import { recoveryDelayMs, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
+import { recoveryDelayMs, type Step, StepAction } from '../../../src/protocol/entries/commit-step.js'
 import { Queue } from '../../../src/queue/index.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { firstSeed } from '../../support/seed.js'

@@ -9,7 +9,7 @@
 import { rm } from 'node:fs/promises'
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { metaGroup } from '../../../src/kv/codec/command.js'
+import { metaGroup } from '../../../src/protocol/entries/command.js'
 import { until } from '../../support/conditions.js'
 import { isStock } from '../../support/leveldb-build.js'
 import { type Block, type NodeProcess, StartFailedError } from '../../support/node-process.js'

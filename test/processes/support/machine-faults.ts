@@ -7,7 +7,7 @@
 import { cp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { freeAddresses } from '../../../scripts/workspace.js'
-import { metaGroup } from '../../../src/kv/codec/command.js'
+import { metaGroup } from '../../../src/protocol/entries/command.js'
 import { until } from '../../support/conditions.js'
 import type { NodeProcess } from '../../support/node-process.js'
 import { expectRefused } from './churn-faults.js'

@@ -11,12 +11,12 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
-import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
-import { Consistency, ReplyStatus, RequestKind, writeScanPage } from '../../../src/kv/codec/kv-protocol.js'
-import { encodeWatchPage, idlePollWaitMs } from '../../../src/kv/codec/watch-protocol.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { CommandStatus, CommandType } from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
+import { Consistency, ReplyStatus, RequestKind, writeScanPage } from '../../../src/protocol/messages/kv-protocol.js'
+import { encodeWatchPage, idlePollWaitMs } from '../../../src/protocol/messages/watch-protocol.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
 

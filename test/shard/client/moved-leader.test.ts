@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
-import { ReplyStatus } from '../../../src/kv/codec/kv-protocol.js'
+import { ReplyStatus } from '../../../src/protocol/messages/kv-protocol.js'
 import { encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import { Router } from '../../../src/shard/router.js'
 import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'

@@ -1,6 +1,7 @@
 /** Tests which steps PinTaker sends to each group, against leaders whose responses the test scripts. */
 import { expect } from 'chai'
 import { createAwaitWithin } from '../../../src/kv/calls/kv-conveniences.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import {
   PinAction,
   PinPurpose,
@@ -8,8 +9,7 @@ import {
   type PinReport,
   type PinStep,
   readPinStep,
-} from '../../../src/kv/codec/pin-protocol.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
+} from '../../../src/protocol/messages/pin-protocol.js'
 import type { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import type { PinOperation } from '../../../src/shard/client/operations.js'
 import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'

@@ -1,7 +1,7 @@
 /** Links and LeaderSearch with scripted answers, for orders of events that a network rarely produces. */
 import { expect } from 'chai'
-import { ReplyStatus } from '../../../src/kv/codec/kv-protocol.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
+import { ReplyStatus } from '../../../src/protocol/messages/kv-protocol.js'
 import { LeaderSearch } from '../../../src/shard/client/leader-search.js'
 import { Links } from '../../../src/shard/client/links.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

@@ -2,11 +2,16 @@
 import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
-import { encodeLocked, encodeUnreadable } from '../../../src/engine/service/replies.js'
-import { CommandStatus, lockedVersion } from '../../../src/kv/codec/command.js'
-import { encodePartIndexes, ReplyStatus, writeOwners, writeReadResult } from '../../../src/kv/codec/kv-protocol.js'
-import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import { CommandStatus, lockedVersion } from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import {
+  encodePartIndexes,
+  ReplyStatus,
+  writeOwners,
+  writeReadResult,
+} from '../../../src/protocol/messages/kv-protocol.js'
+import { encodeLocked, encodeUnreadable } from '../../../src/protocol/messages/replies.js'
+import { encodeWatchPage } from '../../../src/protocol/messages/watch-protocol.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
 

@@ -3,9 +3,9 @@
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { rangeOf } from '../../../src/kv/calls/ranges.js'
-import { ScanForm, type ScanPage, type ScanRequest } from '../../../src/kv/codec/kv-protocol.js'
 import type { ScanOptions } from '../../../src/kv/kv.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
+import { ScanForm, type ScanPage, type ScanRequest } from '../../../src/protocol/messages/kv-protocol.js'
 import { countGroups, type ScanSource, scanGroups } from '../../../src/shard/client/scan.js'
 import { fc } from '../../support/fast-check.js'
 

@@ -6,10 +6,14 @@
 import { expect } from 'chai'
 import { CompactedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import { rangeOf } from '../../../src/kv/calls/ranges.js'
-import { HistoryMissingError, type WatchRequest, type WatchSection } from '../../../src/kv/codec/watch-protocol.js'
-import type { TextRange } from '../../../src/kv/footprint.js'
 import type { WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+import type { TextRange } from '../../../src/protocol/keys/footprint.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import {
+  HistoryMissingError,
+  type WatchRequest,
+  type WatchSection,
+} from '../../../src/protocol/messages/watch-protocol.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
 import { checkIssuer, decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'

@@ -1,7 +1,14 @@
 /** A KvClient in simulated time. The test plays the cluster: it inspects each request and scripts the reply. */
 
 import { Reader, Writer } from '../../../src/base/codec.js'
-import { type CommandBatch, type CommandResult, CommandStatus, readBatch } from '../../../src/kv/codec/command.js'
+import {
+  type CommandBatch,
+  type CommandResult,
+  CommandStatus,
+  readBatch,
+} from '../../../src/protocol/entries/command.js'
+import { shardOf } from '../../../src/protocol/keys/sharding.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import {
   type Consistency,
   type ReadKey,
@@ -14,9 +21,7 @@ import {
   type ScanRequest,
   writeReadResult,
   writeResults,
-} from '../../../src/kv/codec/kv-protocol.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
-import { shardOf } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/messages/kv-protocol.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { KvClient, type KvClientOptions } from '../../../src/shard/client/kv-client.js'
 import { DirectChannel, type DirectChannelOptions } from '../../../src/shard/client/request-channel.js'

@@ -6,8 +6,8 @@
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { SortedBag } from '../../../base/sorted-keys.js'
-import type { PinPurpose, PinReport } from '../../../kv/codec/pin-protocol.js'
-import { contains, type TextRange } from '../../../kv/footprint.js'
+import { contains, type TextRange } from '../../../protocol/keys/footprint.js'
+import type { PinPurpose, PinReport } from '../../../protocol/messages/pin-protocol.js'
 import type { ValueRecord } from '../records/value-record.js'
 
 /** The approximate memory that an old version needs besides its key and its record. */

@@ -9,9 +9,9 @@
  * 3. The pins, their holders and the bytes of old versions are limited. Pins end, and writes never wait.
  */
 
-import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
-import { PinAction, PinPurpose, type PinStep, pinGraceMs } from '../../../kv/codec/pin-protocol.js'
-import type { PreparedPart } from '../../../kv/codec/unfinished-transactions.js'
+import { type CommandResult, CommandStatus } from '../../../protocol/entries/command.js'
+import type { PreparedPart } from '../../../protocol/entries/unfinished-transactions.js'
+import { PinAction, PinPurpose, type PinStep, pinGraceMs } from '../../../protocol/messages/pin-protocol.js'
 import { LogClock } from '../log-clock.js'
 import type { TransactionsRecord } from '../records/transactions-record.js'
 import type { ValueRecord } from '../records/value-record.js'

@@ -1,7 +1,7 @@
 /** BarrierRecord stores the most recent barrier in a group's log (barriers.ts). */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
-import { barrierIdBytes } from '../../../kv/codec/barrier-entry.js'
+import { barrierIdBytes } from '../../../protocol/entries/barrier-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export const BarrierPhase = { open: 0, ended: 1, abandoned: 2 } as const

@@ -1,6 +1,6 @@
-/** ClocksRecord stores what a group's last downtime entry has saved (kv/codec/downtime-entry.ts). */
+/** ClocksRecord stores what a group's last downtime entry has saved (protocol/entries/downtime-entry.ts). */
 import type { Reader, Writer } from '../../../base/codec.js'
-import { readClocks, type SavedClocks, writeClocks } from '../../../kv/codec/downtime-entry.js'
+import { readClocks, type SavedClocks, writeClocks } from '../../../protocol/entries/downtime-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export class ClocksRecord implements StateRecord {

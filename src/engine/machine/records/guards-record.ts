@@ -1,7 +1,7 @@
 /** GuardsRecord stores one bucket of a group's index guards (../guards.ts). */
 import type { Reader, Writer } from '../../../base/codec.js'
-import { readList, writeName } from '../../../kv/codec/commit-step.js'
-import type { IndexGuard } from '../../../kv/index-guards.js'
+import { readList, writeName } from '../../../protocol/entries/commit-step.js'
+import type { IndexGuard } from '../../../protocol/keys/index-guards.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export interface StoredGuard extends IndexGuard {

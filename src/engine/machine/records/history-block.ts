@@ -13,8 +13,8 @@
 
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { ChangeKind, putKindOf, readChange, skipChange, writeChangeHead } from '../../../kv/codec/change.js'
-import type { HistoryEvent } from '../../../kv/codec/watch-protocol.js'
+import { ChangeKind, putKindOf, readChange, skipChange, writeChangeHead } from '../../../protocol/entries/change.js'
+import type { HistoryEvent } from '../../../protocol/messages/watch-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 import type { ValueRecord } from './value-record.js'
 

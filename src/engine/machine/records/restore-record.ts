@@ -1,7 +1,7 @@
 /** RestoreRecord stores the backup from which a group is restored, and the progress of the restore (restoration.ts). */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
-import { backupIdBytes } from '../../../kv/codec/restore-entry.js'
+import { backupIdBytes } from '../../../protocol/entries/restore-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 /** In the `begun` phase, no keys have arrived yet. */

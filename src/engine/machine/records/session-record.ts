@@ -4,7 +4,7 @@
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { lowerBound } from '../../../base/sorted-keys.js'
-import { type CommandResult, CommandStatus, readResult, writeResult } from '../../../kv/codec/command.js'
+import { type CommandResult, CommandStatus, readResult, writeResult } from '../../../protocol/entries/command.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 const identity = (sequence: number) => sequence

@@ -7,7 +7,7 @@
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import type { ShardOwner } from '../../../kv/codec/kv-protocol.js'
+import type { ShardOwner } from '../../../protocol/messages/kv-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export const OwnershipPhase = {

@@ -12,9 +12,9 @@ import {
   readNumbers,
   writeFootprint,
   writeNumbers,
-} from '../../../kv/codec/commit-step.js'
-import type { CommitRecord, PreparedPart } from '../../../kv/codec/unfinished-transactions.js'
-import type { Footprint } from '../../../kv/footprint.js'
+} from '../../../protocol/entries/commit-step.js'
+import type { CommitRecord, PreparedPart } from '../../../protocol/entries/unfinished-transactions.js'
+import type { Footprint } from '../../../protocol/keys/footprint.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 const entryBytes = 96

@@ -6,7 +6,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader, type Writer } from '../../../base/codec.js'
-import type { StoredExpiry } from '../../../kv/codec/expiry.js'
+import type { StoredExpiry } from '../../../protocol/entries/expiry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 /** Larger values are kept as bytes. */

@@ -9,11 +9,11 @@
  */
 
 import { toLatin1 } from '../../../base/bytes.js'
-import { type CommandInBatch, CommandType, readLeaseAction } from '../../../kv/codec/command.js'
-import { LeaseAction } from '../../../kv/codec/expiry.js'
-import { readTransaction, StepKind } from '../../../kv/codec/transaction.js'
-import type { PreparedPart } from '../../../kv/codec/unfinished-transactions.js'
-import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../../kv/footprint.js'
+import { type CommandInBatch, CommandType, readLeaseAction } from '../../../protocol/entries/command.js'
+import { LeaseAction } from '../../../protocol/entries/expiry.js'
+import { readTransaction, StepKind } from '../../../protocol/entries/transaction.js'
+import type { PreparedPart } from '../../../protocol/entries/unfinished-transactions.js'
+import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../../protocol/keys/footprint.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { ExpiryIndex } from '../expiry-index.js'
 import { RecordType, shardPrefix } from '../records/records.js'

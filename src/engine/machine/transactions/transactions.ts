@@ -12,7 +12,8 @@
 
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
-import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
+import { fingerprintOf } from '../../../kv/transactions/prediction.js'
+import { type CommandResult, CommandStatus } from '../../../protocol/entries/command.js'
 import {
   type CommitStep,
   type PrepareStep,
@@ -22,10 +23,9 @@ import {
   StepMark,
   StepOutcome,
   writeNumbers,
-} from '../../../kv/codec/commit-step.js'
-import type { Validation } from '../../../kv/codec/transaction-protocol.js'
-import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../kv/footprint.js'
-import { fingerprintOf } from '../../../kv/transactions/prediction.js'
+} from '../../../protocol/entries/commit-step.js'
+import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../protocol/keys/footprint.js'
+import type { Validation } from '../../../protocol/messages/transaction-protocol.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { Guards } from '../guards.js'
 import type { Pins } from '../pins/pins.js'

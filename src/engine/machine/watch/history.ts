@@ -17,8 +17,8 @@
  * which they must agree.
  */
 import { CorruptionError } from '../../../base/errors.js'
-import { metaShard } from '../../../kv/codec/command.js'
-import type { MovedBlock } from '../../../kv/codec/move-entry.js'
+import { metaShard } from '../../../protocol/entries/command.js'
+import type { MovedBlock } from '../../../protocol/entries/move-entry.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import { type EventVisitor, HistoryBlock } from '../records/history-block.js'
 import { RecordType, shardPrefix } from '../records/records.js'

@@ -7,7 +7,7 @@
  * 2. This is only a cache. A poll's response reports how much of the list is known, and the client resends the rest.
  * 3. A list that no poll has used for a while is dropped, and the total size of all lists is limited.
  */
-import { type KeyRange, RangeIndex } from '../../../kv/codec/range-index.js'
+import { type KeyRange, RangeIndex } from '../../../protocol/keys/range-index.js'
 
 /** Longer than the maximum wait of a poll. */
 const idleTimeoutMs = 90_000

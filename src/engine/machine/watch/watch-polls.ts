@@ -15,9 +15,9 @@
  * 6. A page names a run as it was when its position could be revealed. A local store may still lose a later one.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import type { Refusal } from '../../../kv/codec/kv-protocol.js'
-import type { RangeIndex } from '../../../kv/codec/range-index.js'
-import { noRun } from '../../../kv/codec/run-entry.js'
+import { noRun } from '../../../protocol/entries/run-entry.js'
+import type { RangeIndex } from '../../../protocol/keys/range-index.js'
+import type { Refusal } from '../../../protocol/messages/kv-protocol.js'
 import {
   type HistoryEvent,
   maxPollWaitMs,
@@ -25,7 +25,7 @@ import {
   type RunLimit,
   type WatchRequest,
   type WatchSection,
-} from '../../../kv/codec/watch-protocol.js'
+} from '../../../protocol/messages/watch-protocol.js'
 import type { WatchHistory } from './history.js'
 import type { ShardRuns } from './runs.js'
 import type { WatchList } from './watch-lists.js'

@@ -9,11 +9,7 @@
 import type { Reader } from '../../../base/codec.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
-import { type ReadKey, readReadResult } from '../../../kv/codec/kv-protocol.js'
-import { PinAction, PinnedForm, PinPurpose, readKeyExpiry } from '../../../kv/codec/pin-protocol.js'
-import { encloses, type TextRange, textRangeOf } from '../../../kv/footprint.js'
 import type { ReadOptions, WaitOptions } from '../../../kv/kv.js'
-import { shardOf, shardOfRange, shardsOfRange } from '../../../kv/sharding.js'
 import {
   badSnapshotId,
   rangesOf,
@@ -22,6 +18,10 @@ import {
   type SnapshotSource,
   snapshotLost,
 } from '../../../kv/snapshots/source.js'
+import { encloses, type TextRange, textRangeOf } from '../../../protocol/keys/footprint.js'
+import { shardOf, shardOfRange, shardsOfRange } from '../../../protocol/keys/sharding.js'
+import { type ReadKey, readReadResult } from '../../../protocol/messages/kv-protocol.js'
+import { PinAction, PinnedForm, PinPurpose, readKeyExpiry } from '../../../protocol/messages/pin-protocol.js'
 import { toKeyValue } from '../operations.js'
 import { awaitCluster } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'

@@ -12,7 +12,9 @@ import { backoff } from '../../../base/retry.js'
 import { sharedController } from '../../../base/signals.js'
 import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
-import { Consistency } from '../../../kv/codec/kv-protocol.js'
+import type { WaitOptions } from '../../../kv/kv.js'
+import type { TextRange } from '../../../protocol/keys/footprint.js'
+import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import {
   encodePinStep,
   PinAction,
@@ -21,9 +23,7 @@ import {
   type PinReport,
   type PinStep,
   pinIdBytes,
-} from '../../../kv/codec/pin-protocol.js'
-import type { TextRange } from '../../../kv/footprint.js'
-import type { WaitOptions } from '../../../kv/kv.js'
+} from '../../../protocol/messages/pin-protocol.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { PinOperation } from '../operations.js'

@@ -8,9 +8,9 @@ import { inBackground } from '../../../base/background.js'
 import { UnavailableError } from '../../../base/errors.js'
 import { isTransient, jitter } from '../../../base/retry.js'
 import { pause, yieldTick } from '../../../base/waiting.js'
-import { maxHoldMs, maxPinsPerStep, PinAction, type PinStep } from '../../../kv/codec/pin-protocol.js'
 import type { WaitOptions } from '../../../kv/kv.js'
 import type { Remaining } from '../../../kv/transactions/backend.js'
+import { maxHoldMs, maxPinsPerStep, PinAction, type PinStep } from '../../../protocol/messages/pin-protocol.js'
 import { ShardsMovedError, withReason } from '../operations.js'
 import {
   DeclinedError,

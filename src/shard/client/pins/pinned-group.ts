@@ -8,6 +8,8 @@ import { Reader } from '../../../base/codec.js'
 import type { NodeId } from '../../../base/node-id.js'
 import { pause } from '../../../base/waiting.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
+import type { ReadOptions } from '../../../kv/kv.js'
+import { snapshotLost } from '../../../kv/snapshots/source.js'
 import {
   Consistency,
   type ReadKey,
@@ -16,10 +18,8 @@ import {
   type ScanRequest,
   writeReadKeys,
   writeScanRequest,
-} from '../../../kv/codec/kv-protocol.js'
-import { PinnedForm, PinnedOutcome, writePinnedHead } from '../../../kv/codec/pin-protocol.js'
-import type { ReadOptions } from '../../../kv/kv.js'
-import { snapshotLost } from '../../../kv/snapshots/source.js'
+} from '../../../protocol/messages/kv-protocol.js'
+import { PinnedForm, PinnedOutcome, writePinnedHead } from '../../../protocol/messages/pin-protocol.js'
 import { PinnedReadOperation, ShardsMovedError } from '../operations.js'
 import type { PinContext } from './pin-attempt.js'
 

@@ -10,8 +10,8 @@ import { inBackground } from '../../../base/background.js'
 import { fromLatin1 } from '../../../base/bytes.js'
 import { KeyOrder } from '../../../base/key-order.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import type { Footprint, Ticket } from '../../../kv/footprint.js'
 import type { AttemptFootprint, KeyState } from '../../../kv/transactions/backend.js'
+import type { Footprint, Ticket } from '../../../protocol/keys/footprint.js'
 
 export const maxRoundMs = 50
 

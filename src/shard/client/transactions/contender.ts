@@ -13,10 +13,14 @@ import { getOrCreate } from '../../../base/get-or-create.js'
 import { backoff, jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
-import { transactionIdBytes } from '../../../kv/codec/commit-step.js'
-import { maxReservationMs, minReservationMs, ReservationStatus } from '../../../kv/codec/transaction-protocol.js'
-import type { Access, TextRange, Ticket } from '../../../kv/footprint.js'
 import type { Remaining } from '../../../kv/transactions/backend.js'
+import { transactionIdBytes } from '../../../protocol/entries/commit-step.js'
+import type { Access, TextRange, Ticket } from '../../../protocol/keys/footprint.js'
+import {
+  maxReservationMs,
+  minReservationMs,
+  ReservationStatus,
+} from '../../../protocol/messages/transaction-protocol.js'
 import { ShardsMovedError } from '../operations.js'
 import type { TransactionRequests } from './requests.js'
 

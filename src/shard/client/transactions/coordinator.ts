@@ -18,8 +18,6 @@ import { toLatin1 } from '../../../base/bytes.js'
 import type { CallWindow, WindowCall } from '../../../base/call-window.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
 import type { Turn, Turns } from '../../../kv/calls/turns.js'
-import { Consistency } from '../../../kv/codec/kv-protocol.js'
-import type { Footprint } from '../../../kv/footprint.js'
 import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
 import {
   type AttemptFootprint,
@@ -33,6 +31,8 @@ import {
   type PagePosition,
   type Remaining,
 } from '../../../kv/transactions/backend.js'
+import type { Footprint } from '../../../protocol/keys/footprint.js'
+import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ScanOperation } from '../operations.js'

@@ -1,20 +1,20 @@
 /** TransactionRequests sends the single requests of transactions: reads, commit steps, validations and reservations. */
 
-import { CommandType } from '../../../kv/codec/command.js'
-import { encodeStep, type Step, type StepOutcome } from '../../../kv/codec/commit-step.js'
-import { Consistency } from '../../../kv/codec/kv-protocol.js'
+import type { ReadPosition, WaitOptions } from '../../../kv/kv.js'
+import type { KeyState } from '../../../kv/transactions/backend.js'
+import { CommandType } from '../../../protocol/entries/command.js'
+import { encodeStep, type Step, type StepOutcome } from '../../../protocol/entries/commit-step.js'
+import type { TextRange } from '../../../protocol/keys/footprint.js'
+import { guardProtocolVersion } from '../../../protocol/keys/index-guards.js'
+import { shardOf, shardOfLatin1, shardsOfRange } from '../../../protocol/keys/sharding.js'
+import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import {
   encodeReservation,
   encodeValidation,
   type ReservationRequest,
   type ReservationResponse,
   type Validation,
-} from '../../../kv/codec/transaction-protocol.js'
-import type { TextRange } from '../../../kv/footprint.js'
-import { guardProtocolVersion } from '../../../kv/index-guards.js'
-import type { ReadPosition, WaitOptions } from '../../../kv/kv.js'
-import { shardOf, shardOfLatin1, shardsOfRange } from '../../../kv/sharding.js'
-import type { KeyState } from '../../../kv/transactions/backend.js'
+} from '../../../protocol/messages/transaction-protocol.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ReadOperation, ReserveOperation, toKeyValue, ValidateOperation, WriteOperation } from '../operations.js'

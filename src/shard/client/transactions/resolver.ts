@@ -11,8 +11,12 @@
 import { inBackground } from '../../../base/background.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import { StepAction, StepOutcome } from '../../../kv/codec/commit-step.js'
-import type { CommitRecord, PreparedPart, TransactionRecovery } from '../../../kv/codec/unfinished-transactions.js'
+import { StepAction, StepOutcome } from '../../../protocol/entries/commit-step.js'
+import type {
+  CommitRecord,
+  PreparedPart,
+  TransactionRecovery,
+} from '../../../protocol/entries/unfinished-transactions.js'
 import type { TransactionRequests } from './requests.js'
 
 /** Commit records are forgotten together after this time, so that a transaction costs one command less. */

@@ -20,6 +20,13 @@ import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../../kv/calls/lease-handle.js'
 import {
+  type AttemptFootprint,
+  type Committed,
+  type Conflict,
+  hasPredictions,
+  type Remaining,
+} from '../../../kv/transactions/backend.js'
+import {
   type CommitStep,
   maxRecoveryDelayMs,
   readNumbers,
@@ -28,16 +35,9 @@ import {
   StepAction,
   StepOutcome,
   transactionIdBytes,
-} from '../../../kv/codec/commit-step.js'
-import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../kv/footprint.js'
-import { indexPrefix } from '../../../kv/reserved-keys.js'
-import {
-  type AttemptFootprint,
-  type Committed,
-  type Conflict,
-  hasPredictions,
-  type Remaining,
-} from '../../../kv/transactions/backend.js'
+} from '../../../protocol/entries/commit-step.js'
+import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../protocol/keys/footprint.js'
+import { indexPrefix } from '../../../protocol/keys/reserved-keys.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
 import type { StepResult, TransactionRequests } from './requests.js'
 import type { Resolver } from './resolver.js'

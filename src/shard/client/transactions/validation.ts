@@ -5,8 +5,8 @@
  * were current together at the moment in between, and that is the transaction's point in time.
  */
 import { getOrCreate } from '../../../base/get-or-create.js'
-import type { Validation } from '../../../kv/codec/transaction-protocol.js'
 import type { AttemptFootprint, Conflict, Remaining } from '../../../kv/transactions/backend.js'
+import type { Validation } from '../../../protocol/messages/transaction-protocol.js'
 import { ShardsMovedError } from '../operations.js'
 import type { TransactionRequests } from './requests.js'
 

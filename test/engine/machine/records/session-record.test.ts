@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { Reader, Writer } from '../../../../src/base/codec.js'
 import { SessionRecord } from '../../../../src/engine/machine/records/session-record.js'
-import { type CommandResult, CommandStatus } from '../../../../src/kv/codec/command.js'
+import { type CommandResult, CommandStatus } from '../../../../src/protocol/entries/command.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { newSeed } from '../../../support/seed.js'
 

@@ -5,10 +5,10 @@ import { KvMachine } from '../../../../src/engine/machine/kv-machine.js'
 import { RecordType, shardPrefix } from '../../../../src/engine/machine/records/records.js'
 import { maxEndedRuns } from '../../../../src/engine/machine/watch/runs.js'
 import { WatchLists } from '../../../../src/engine/machine/watch/watch-lists.js'
-import { CommandType, stampEntry } from '../../../../src/kv/codec/command.js'
-import { encodeRetentionEntry } from '../../../../src/kv/codec/retention-entry.js'
-import { encodeRunEntry } from '../../../../src/kv/codec/run-entry.js'
-import type { WatchRequest, WatchSection } from '../../../../src/kv/codec/watch-protocol.js'
+import { CommandType, stampEntry } from '../../../../src/protocol/entries/command.js'
+import { encodeRetentionEntry } from '../../../../src/protocol/entries/retention-entry.js'
+import { encodeRunEntry } from '../../../../src/protocol/entries/run-entry.js'
+import type { WatchRequest, WatchSection } from '../../../../src/protocol/messages/watch-protocol.js'
 import {
   encodeCommands,
   type MachineFixture,

@@ -15,7 +15,7 @@ import type { OnUpgrade } from '../../../../src/engine/storage/directory/upgrade
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { AreaPair } from '../../../../src/engine/storage/state/area-pair.js'
 import { type KV, type Node, openLocal, openNode, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
-import { shardOf } from '../../../../src/kv/sharding.js'
+import { shardOf } from '../../../../src/protocol/keys/sharding.js'
 import type { KvClient } from '../../../../src/shard/client/kv-client.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf, until } from '../../../support/conditions.js'

@@ -6,7 +6,7 @@
  * 1. A guard is only a hint, and the view's catalog decides (views/guards.ts). One guard too many is therefore safe.
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
-import { getOrCreate } from '../base/get-or-create.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 
 /** The protocol version from which replicas keep guards, and clients have their puts checked. */
 export const guardProtocolVersion = 5

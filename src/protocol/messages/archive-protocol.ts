@@ -1,7 +1,7 @@
 /** The requests with which an archiver reads a group (docs/internals/archives.md). They need protocol version 4. */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { readFlag, readNumbers, writeNumbers } from './commit-step.js'
+import { readFlag, readNumbers, writeNumbers } from '../entries/commit-step.js'
 
 /**
  * - `hold` keeps the history after `after`, or after the current revisions if that is empty, and returns the latter.

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
 import { openLocal, openNode } from '../../src/index.js'
-import { defaultLimits, limitsOf } from '../../src/kv/limits.js'
+import { defaultLimits, limitsOf } from '../../src/protocol/limits.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'

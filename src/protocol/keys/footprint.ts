@@ -4,7 +4,7 @@
  *
  * Invariant: two accesses conflict if one writes a key that the other reads, writes, or covers with a range.
  */
-import { toLatin1 } from '../base/bytes.js'
+import { toLatin1 } from '../../base/bytes.js'
 
 /** The keys from `gte` up to, but not including, `lt`. A null `lt` means that there is no upper bound. */
 export interface TextRange {

@@ -18,7 +18,7 @@ import {
   type RangeRead,
   type TextRange,
   type Ticket,
-} from '../footprint.js'
+} from '../keys/footprint.js'
 import { readExpiry, writeExpiry } from './expiry.js'
 
 /** The length of an attempt's id, and of the owner of a ticket. Both are random, and only their client knows them. */

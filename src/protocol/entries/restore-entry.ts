@@ -10,7 +10,7 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { IndexGuard } from '../index-guards.js'
+import type { IndexGuard } from '../keys/index-guards.js'
 import { readStamp } from './command.js'
 import { readList, writeName } from './commit-step.js'
 import { minSavedEntryBytes, readSavedEntry, type SavedEntry, writeSavedEntry } from './saved-entry.js'

@@ -1,5 +1,5 @@
 /** What a shard keeps of the transactions that have not ended, and how its leader has a client finish them. */
-import type { Footprint } from '../footprint.js'
+import type { Footprint } from '../keys/footprint.js'
 
 /** The part of a transaction that a shard has voted for. It locks its keys and ranges until it is resolved. */
 export interface PreparedPart extends Footprint {

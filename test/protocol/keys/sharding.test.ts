@@ -3,9 +3,9 @@
  * of its range.
  */
 import { expect } from 'chai'
-import { commonPrefix, shardOf, shardOfRange, shardOfTag, tagOf } from '../../src/kv/sharding.js'
-import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { newSeed } from '../support/seed.js'
+import { commonPrefix, shardOf, shardOfRange, shardOfTag, tagOf } from '../../../src/protocol/keys/sharding.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { newSeed } from '../../support/seed.js'
 
 const text = (bytes: Uint8Array | undefined) => bytes && Buffer.from(bytes).toString('latin1')
 

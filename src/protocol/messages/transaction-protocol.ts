@@ -4,7 +4,6 @@
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Access, KeyRead, RangeRead, Ticket } from '../footprint.js'
 import {
   readFlag,
   readId,
@@ -18,7 +17,8 @@ import {
   writeNumbers,
   writeRange,
   writeTicket,
-} from './commit-step.js'
+} from '../entries/commit-step.js'
+import type { Access, KeyRead, RangeRead, Ticket } from '../keys/footprint.js'
 
 /** How long a leader lets a reservation wait before it responds that the client must ask again. */
 export const reservationPollMs = 500

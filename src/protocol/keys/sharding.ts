@@ -4,7 +4,7 @@
  * A key's tag is the text between its first `{` and the next `}`, unless that text is empty. A key with a tag is hashed
  * by the tag alone, so keys with the same tag are in the same shard. A key without a tag is hashed as a whole.
  */
-import { asBuffer, fnv1a, fnv1aOfLatin1, fromLatin1 } from '../base/bytes.js'
+import { asBuffer, fnv1a, fnv1aOfLatin1, fromLatin1 } from '../../base/bytes.js'
 import type { TextRange } from './footprint.js'
 
 const openingBrace = 0x7b

@@ -1,7 +1,7 @@
 /** GuardSet, compared with a plain list. */
 import { expect } from 'chai'
-import { GuardSet } from '../../src/kv/index-guards.js'
-import { fc } from '../support/fast-check.js'
+import { GuardSet } from '../../../src/protocol/keys/index-guards.js'
+import { fc } from '../../support/fast-check.js'
 
 const text = (minLength: number) => fc.string({ unit: fc.constantFrom(...'ab\xff'), minLength, maxLength: 4 })
 

@@ -5,7 +5,7 @@
  * key, and only those with a length that occurs in the index. Ranges with the same prefix are checked one by one.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { commonPrefix } from '../sharding.js'
+import { commonPrefix } from './sharding.js'
 
 export interface KeyRange {
   readonly gte: Uint8Array

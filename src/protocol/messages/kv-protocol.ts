@@ -10,7 +10,7 @@ import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { incarnationOf, memberId, type NodeId } from '../../base/node-id.js'
 import type { Assent } from '../../raft/types.js'
-import { type CommandResult, readResult, writeResult } from './command.js'
+import { type CommandResult, readResult, writeResult } from '../entries/command.js'
 
 /**
  * `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. `validate` and

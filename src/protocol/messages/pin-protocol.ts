@@ -6,9 +6,9 @@
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { TextRange } from '../footprint.js'
-import { readStamp } from './command.js'
-import { readId, readList, readNumbers, readRange, writeNumbers, writeRange } from './commit-step.js'
+import { readStamp } from '../entries/command.js'
+import { readId, readList, readNumbers, readRange, writeNumbers, writeRange } from '../entries/commit-step.js'
+import type { TextRange } from '../keys/footprint.js'
 import { type ReadKey, readReadKeys, readScanRequest, type ScanRequest } from './kv-protocol.js'
 
 const pinEntryType = 8

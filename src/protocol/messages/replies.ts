@@ -2,7 +2,7 @@
 
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { encodePartIndexes, type ReplyStatus } from '../../kv/codec/kv-protocol.js'
+import { encodePartIndexes, type ReplyStatus } from './kv-protocol.js'
 
 /** The payload that follows the status of a reply. A large one is written by a function, which saves a buffer. */
 export type ReplyBody = Uint8Array | ((writer: Writer) => Writer)

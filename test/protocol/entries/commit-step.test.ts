@@ -3,16 +3,16 @@ import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { TransactionsRecord } from '../../../src/engine/machine/records/transactions-record.js'
-import { CommandType, checkBatch, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
-import { encodeStep, readStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
+import { CommandType, checkBatch, writeBatchHeader, writeCommand } from '../../../src/protocol/entries/command.js'
+import { encodeStep, readStep, type Step, StepAction } from '../../../src/protocol/entries/commit-step.js'
+import { type Footprint, keepExpiry } from '../../../src/protocol/keys/footprint.js'
+import { shardOfLatin1 } from '../../../src/protocol/keys/sharding.js'
 import {
   encodeReservation,
   encodeValidation,
   readReservation,
   readValidation,
-} from '../../../src/kv/codec/transaction-protocol.js'
-import { type Footprint, keepExpiry } from '../../../src/kv/footprint.js'
-import { shardOfLatin1 } from '../../../src/kv/sharding.js'
+} from '../../../src/protocol/messages/transaction-protocol.js'
 import { fc } from '../../support/fast-check.js'
 
 const plain = { noNullPrototype: true }

@@ -1,8 +1,8 @@
 /** The entry of a KV request from the network, whether this node serves it or relays it. */
 import { type Reader, Writer } from '../../base/codec.js'
-import { encodePartIndexes, ReplyStatus, type RequestHead, readRequestHead } from '../../kv/codec/kv-protocol.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import { refusedParts, scopedPayload } from './access.js'
+import { encodePartIndexes, ReplyStatus, type RequestHead, readRequestHead } from './kv-protocol.js'
 import type { ReplyTo } from './replies.js'
 
 /** All replies share it, because the messenger copies what it sends. */

@@ -5,9 +5,9 @@
 
 import { expect } from 'chai'
 import { CorruptionError, QuorateError } from '../../../src/base/errors.js'
-import { type CommandResult, CommandStatus, CommandType, checkBatch } from '../../../src/kv/codec/command.js'
-import { leaseIdBytes, maxTtlMs, type WantedLifetime } from '../../../src/kv/codec/expiry.js'
-import { decodeInteger, encodeInteger, formatInteger, parseInteger } from '../../../src/kv/codec/integer.js'
+import { type CommandResult, CommandStatus, CommandType, checkBatch } from '../../../src/protocol/entries/command.js'
+import { leaseIdBytes, maxTtlMs, type WantedLifetime } from '../../../src/protocol/entries/expiry.js'
+import { decodeInteger, encodeInteger, formatInteger, parseInteger } from '../../../src/protocol/entries/integer.js'
 import {
   encodeTransaction,
   type KeyCondition,
@@ -17,8 +17,8 @@ import {
   type Step,
   StepKind,
   type Transaction,
-} from '../../../src/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/kv/limits.js'
+} from '../../../src/protocol/entries/transaction.js'
+import { defaultLimits } from '../../../src/protocol/limits.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import {
   encodeCommands,
