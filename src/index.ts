@@ -79,9 +79,7 @@ export type { EngineTuning } from './engine/tuning.js'
 export { open } from './environment/open.js'
 export type * from './environment/types.js'
 export type * from './kv/kv.js'
-export type * from './kv/store.js'
 export type * from './kv/transaction.js'
-export type * from './kv/view.js'
 export type * from './lock/index.js'
 export { createLocks, LockLostError, LockNotHeldError, LockTimeoutError } from './lock/index.js'
 export type * from './mapreduce/index.js'
@@ -155,3 +153,5 @@ export type {
   TransportCertificate,
   TransportUse,
 } from './transport/transport.js'
+export type * from './view/store.js'
+export type * from './view/view.js'

@@ -22,7 +22,6 @@ import { formatDateMs, type Runtime, systemRuntime } from '../base/runtime.js'
 import { linkSignals, signalOf } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
-import { isEntryName, viewPrefixOf } from '../kv/views/index-layout.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
@@ -35,6 +34,7 @@ import { isClaimName } from '../protocol/keys/claim-keys.js'
 import type { IndexGuard } from '../protocol/keys/index-guards.js'
 import { isCatalogName } from '../protocol/keys/reserved-keys.js'
 import { shardOf, shardOfTag } from '../protocol/keys/sharding.js'
+import { isEntryName, viewPrefixOf } from '../view/indexes/index-layout.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'

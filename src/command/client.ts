@@ -10,12 +10,12 @@ import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { transportHelp } from '../environment/setting-table.js'
 import type { WaitOptions } from '../kv/kv.js'
-import type { Store } from '../kv/store.js'
 import type { LocksOptions } from '../lock/index.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import type { LocalOptions } from '../node/options.js'
 import type { Limits } from '../protocol/limits.js'
+import type { Store } from '../view/store.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
 export const clusterOptions = {

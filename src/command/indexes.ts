@@ -3,8 +3,8 @@ import { toLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { WaitOptions } from '../kv/kv.js'
-import type { Store } from '../kv/store.js'
-import type { IndexSummary } from '../kv/views/stored-indexes.js'
+import type { IndexSummary } from '../view/indexes/stored-indexes.js'
+import type { Store } from '../view/store.js'
 import { storeOptions, withKv } from './client.js'
 import type { Command } from './command.js'
 import { timeoutOf } from './options.js'
@@ -45,7 +45,7 @@ export const indexes: Command = {
 
 /** Yields the indexes of the views whose whole prefix matches the pattern, in which `*` stands for any text. */
 async function* matchingIndexes(kv: Store, pattern: string, wait: WaitOptions): AsyncGenerator<IndexSummary> {
-  const { listIndexes } = await import('../kv/views/stored-indexes.js')
+  const { listIndexes } = await import('../view/indexes/stored-indexes.js')
   const literals = pattern.split('*')
   const matcher = new RegExp(`^${literals.map(RegExp.escape).join('.*')}$`, 's')
   for await (const index of listIndexes(kv, literals[0]!, wait)) if (matcher.test(index.view)) yield index
@@ -53,8 +53,8 @@ async function* matchingIndexes(kv: Store, pattern: string, wait: WaitOptions): 
 
 /** Drops an index from all matching views, and yields the prefix of each when it is done. */
 async function* dropIndexes(kv: Store, pattern: string, name: string, wait: WaitOptions): AsyncGenerator<string> {
-  const { markDropped } = await import('../kv/views/stored-indexes.js')
-  const { rootOf } = await import('../kv/views/index-layout.js')
+  const { markDropped } = await import('../view/indexes/stored-indexes.js')
+  const { rootOf } = await import('../view/indexes/index-layout.js')
   const views = new Set<string>()
   for await (const index of matchingIndexes(kv, pattern, wait)) if (index.name === name) views.add(index.view)
   if (views.size === 0) throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(name)}`)

@@ -6,9 +6,7 @@ export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type { JobStorageOptions, S3Credentials, S3Options } from '../base/urls.js'
 export type * from '../kv/kv.js'
-export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
-export type * from '../kv/view.js'
 export type {
   Channel,
   MessageHandler,
@@ -19,6 +17,8 @@ export type {
   Sender,
 } from '../transport/rpc/messenger-types.js'
 export type { Address, Identity, PeerState, Rights } from '../transport/transport.js'
+export type * from '../view/store.js'
+export type * from '../view/view.js'
 export type { AggregateParams, AggregateRow } from './api/aggregate-params.js'
 export type { ReadyJobName } from './api/built-in-jobs.js'
 export {

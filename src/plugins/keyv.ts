@@ -10,17 +10,17 @@ import { fullStore, number, records, string, strings } from '../base/options/opt
 import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { systemRuntime } from '../base/runtime.js'
-import type { Store } from '../kv/store.js'
-import type { View } from '../kv/view.js'
+import type { Store } from '../view/store.js'
+import type { View } from '../view/view.js'
 import { storeTtlMs } from './expiry.js'
 import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
 export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type * from '../kv/kv.js'
-export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
-export type * from '../kv/view.js'
+export type * from '../view/store.js'
+export type * from '../view/view.js'
 
 /** How many keys of one call are in flight at once, so that a long list does not overload the store. */
 const maxKeysInFlight = 1000

@@ -17,8 +17,8 @@ import { checkArgument } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
 import { plainJson } from '../base/values/json-text.js'
-import type { Store } from '../kv/store.js'
-import type { View } from '../kv/view.js'
+import type { Store } from '../view/store.js'
+import type { View } from '../view/view.js'
 import { storeTtlMs } from './expiry.js'
 
 /** The part of a session that the store reads. */

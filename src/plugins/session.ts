@@ -6,15 +6,15 @@
 import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkSurplus } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
-import type { Store } from '../kv/store.js'
+import type { Store } from '../view/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
 export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type * from '../kv/kv.js'
-export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
-export type * from '../kv/view.js'
+export type * from '../view/store.js'
+export type * from '../view/view.js'
 export type { SessionRecord } from './session-records.js'
 
 /** The part of the express-session module that `sessionStore` needs. */

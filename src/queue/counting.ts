@@ -14,7 +14,7 @@ import { checkArgument, checkOptions, checkSurplus, noOptions } from '../base/op
 import { runtimeOf } from '../base/runtime.js'
 import type { KeyValue, ScanOptions, WaitOptions } from '../kv/kv.js'
 import { type Partition, partitionsOf } from '../kv/partitions.js'
-import type { Store } from '../kv/store.js'
+import type { Store } from '../view/store.js'
 import { nextStart, type Page, readPage } from './pages.js'
 import { type JobKey, QueueRecords, queuesPrefix } from './records.js'
 import type { JobCounts, QueueSummary } from './types.js'

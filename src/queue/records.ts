@@ -26,9 +26,9 @@ import type { Runtime } from '../base/runtime.js'
 import type { TraceHeaders } from '../base/tracing.js'
 import { plainJson } from '../base/values/json-text.js'
 import type { BatchOperation, KeyValue, PutOperation } from '../kv/kv.js'
-import type { Store } from '../kv/store.js'
-import type { View } from '../kv/view.js'
 import { formatTag, hasTag, tagOfString } from '../protocol/keys/sharding.js'
+import type { Store } from '../view/store.js'
+import type { View } from '../view/view.js'
 import type { AddOptions } from './types.js'
 
 /** The options that make a job a tracked one. */

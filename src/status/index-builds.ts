@@ -9,7 +9,7 @@
 import { messageOf } from '../base/errors.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import type { KV } from '../kv/kv.js'
-import { type IndexSummary, listIndexes } from '../kv/views/stored-indexes.js'
+import { type IndexSummary, listIndexes } from '../view/indexes/stored-indexes.js'
 
 export interface IndexBuildReport {
   readonly indexBuilds: readonly IndexSummary[]

@@ -1,7 +1,8 @@
 /** What a node or local store offers its status handler beyond the public interface. Only types. */
-import type { Store } from '../kv/store.js'
+
 import type { LockMetrics } from '../lock/lock-metrics.js'
 import type { OperationMetrics } from '../shard/client/operation-metrics.js'
+import type { Store } from '../view/store.js'
 import type { MeasuredStatus, NodeStatus } from './node-status.js'
 
 export interface Monitor {

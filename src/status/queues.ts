@@ -9,9 +9,9 @@
 import { messageOf } from '../base/errors.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { overdue, waitAtMost } from '../base/waiting.js'
-import type { Store } from '../kv/store.js'
 import { listQueues } from '../queue/counting.js'
 import type { QueueSummary } from '../queue/types.js'
+import type { Store } from '../view/store.js'
 
 export interface QueueReport {
   /** Ordered by the age of the oldest waiting job, then by the number of failed jobs, and then by name. */

@@ -37,7 +37,6 @@ import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.j
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
 import { touch, updateMany } from '../kv/calls/store-calls.js'
 import type { Turns } from '../kv/calls/turns.js'
-import { clear } from '../kv/clear.js'
 import { type GuardBackend, guardBackend } from '../kv/guard-backend.js'
 import type {
   BatchOperation,
@@ -68,13 +67,10 @@ import { kvShapes } from '../kv/option-shapes.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
-import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
 import { type OrderingBackend, orderingBackend, type TransactionBackend } from '../kv/transactions/backend.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { runUpdate } from '../kv/transactions/run-update.js'
-import { type ValueCodec, View } from '../kv/view.js'
-import { admitPlainWrite } from '../kv/views/guards.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
 import { LeaseAction } from '../protocol/entries/expiry.js'
 import { shardOf } from '../protocol/keys/sharding.js'
@@ -88,6 +84,10 @@ import {
 } from '../protocol/messages/watch-protocol.js'
 import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
+import { clear } from '../view/clear.js'
+import { admitPlainWrite } from '../view/indexes/guards.js'
+import type { ClearOptions, ManyUpdater, Store } from '../view/store.js'
+import { type ValueCodec, View } from '../view/view.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'
 import {
   type ModelCondition,

@@ -1,7 +1,7 @@
 /** Tests how the reset of indexes by an import affects a build that is running. */
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
-import { resetIndexes } from '../../src/kv/views/stored-indexes.js'
+import { resetIndexes } from '../../src/view/indexes/stored-indexes.js'
 import { withTempDirectory } from '../support/directories.js'
 
 describe('the reset of indexes by an import', () => {

@@ -5,11 +5,11 @@ import { Guards } from '../../../src/engine/machine/guards.js'
 import { Restoration } from '../../../src/engine/machine/restoration.js'
 import { ShardExport } from '../../../src/engine/machine/shard-export.js'
 import { guardBackend } from '../../../src/kv/guard-backend.js'
-import { digestOf } from '../../../src/kv/views/index-function.js'
-import { IndexSet } from '../../../src/kv/views/index-set.js'
 import { RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
 import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { digestOf } from '../../../src/view/indexes/index-function.js'
+import { IndexSet } from '../../../src/view/indexes/index-set.js'
 import type { NodeMutation } from './mutation.js'
 
 export const guardMutations: readonly NodeMutation[] = [

@@ -1,8 +1,8 @@
 /** Injected bugs of mirrors. */
 import { WatchPolls } from '../../../src/engine/machine/watch/watch-polls.js'
-import { MirrorEntries } from '../../../src/kv/views/mirror/entries.js'
-import { Freshness } from '../../../src/kv/views/mirror/freshness.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
+import { MirrorEntries } from '../../../src/view/mirror/entries.js'
+import { Freshness } from '../../../src/view/mirror/freshness.js'
 import type { NodeMutation } from './mutation.js'
 
 export const mirrorMutations: readonly NodeMutation[] = [

@@ -9,9 +9,9 @@
  *
  * Invariant: each value names its writer, so the ledger needs no outcomes of writes.
  */
-import { type Catalog, currentRecords, type IndexRecord, isLive } from '../../../src/kv/views/catalog.js'
-import { digestOf, uniquePositionOf } from '../../../src/kv/views/index-function.js'
-import { baseOf, rootOf } from '../../../src/kv/views/index-layout.js'
+import { type Catalog, currentRecords, type IndexRecord, isLive } from '../../../src/view/indexes/catalog.js'
+import { digestOf, uniquePositionOf } from '../../../src/view/indexes/index-function.js'
+import { baseOf, rootOf } from '../../../src/view/indexes/index-layout.js'
 import type { ViolationCode } from '../../violation.js'
 import type { Release } from '../index-plan.js'
 import type { CommitOrder, Writes } from './commit-order.js'

@@ -10,9 +10,9 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError } from '../../base/errors.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import { runStep } from '../../kv/views/chunks.js'
-import { track } from '../../kv/views/index-maintenance.js'
-import type { IndexSet } from '../../kv/views/index-set.js'
+import { runStep } from '../../view/chunks.js'
+import { track } from '../../view/indexes/index-maintenance.js'
+import type { IndexSet } from '../../view/indexes/index-set.js'
 import { type Outcome, outcomeOf, type Write } from './plan.js'
 
 /** Other writers of these keys may have to wait for the transaction, so it is kept short. */

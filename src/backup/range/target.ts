@@ -8,12 +8,12 @@ import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import { declarationOf } from '../../kv/views/declaration.js'
-import type { StoreBounds, ViewFormat } from '../../kv/views/format.js'
-import { IndexSet } from '../../kv/views/index-set.js'
-import type { Bounds } from '../../kv/views/key-parts.js'
 import type { TextRange } from '../../protocol/keys/footprint.js'
 import { ownPrefix } from '../../protocol/keys/reserved-keys.js'
+import { declarationOf } from '../../view/declaration.js'
+import type { StoreBounds, ViewFormat } from '../../view/format.js'
+import { IndexSet } from '../../view/indexes/index-set.js'
+import type { Bounds } from '../../view/key-parts.js'
 
 export interface Target {
   readonly kv: ExtendedKV

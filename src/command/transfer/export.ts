@@ -20,14 +20,14 @@ import { systemRuntime } from '../../base/runtime.js'
 import { signalOf, unlessAborted } from '../../base/signals.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
-import type { Store } from '../../kv/store.js'
-import { describeView } from '../../kv/views/catalog.js'
-import { chunksOf } from '../../kv/views/chunks.js'
-import { viewPrefixOf } from '../../kv/views/index-layout.js'
 import type { SavedEntry } from '../../protocol/entries/saved-entry.js'
 import { isCatalogName, ownPrefix } from '../../protocol/keys/reserved-keys.js'
 import { defaultLimits } from '../../protocol/limits.js'
 import { isAttemptKey } from '../../queue/records.js'
+import { chunksOf } from '../../view/chunks.js'
+import { describeView } from '../../view/indexes/catalog.js'
+import { viewPrefixOf } from '../../view/indexes/index-layout.js'
+import type { Store } from '../../view/store.js'
 import { backUp, isStandardOutput, writeOutput } from '../backup.js'
 import { checkStoreOptions, storeOptions, withKv } from '../client.js'
 import type { Command } from '../command.js'
@@ -107,7 +107,7 @@ async function* backupBlocks(backup: AsyncIterable<Uint8Array>): Blocks {
 }
 
 async function* snapshotBlocks(kv: Store, prefix: Buffer, selection: Selection, wait: WaitOptions): Blocks {
-  const { indexedViewsIn } = await import('../../kv/views/stored-indexes.js')
+  const { indexedViewsIn } = await import('../../view/indexes/stored-indexes.js')
   const snapshot = (await kv.snapshot({ prefix, ...wait })) as OpenSnapshot
   try {
     for (const view of (await indexedViewsIn(kv, { prefix }, wait)).keys()) selection.noteIndexes(view)

@@ -14,10 +14,10 @@ import { InvalidArgumentError, messageOf, UnavailableError } from '../../base/er
 import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals, unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../kv/kv.js'
-import { describeView } from '../../kv/views/catalog.js'
 import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
 import { defaultLimits, type Limits, limitsOf } from '../../protocol/limits.js'
+import { describeView } from '../../view/indexes/catalog.js'
 import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
@@ -124,7 +124,7 @@ async function openStore(
 async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
   const { commonPrefix } = input
   if (commonPrefix === undefined) return
-  const { indexedViewsIn, resetIndexes } = await import('../../kv/views/stored-indexes.js')
+  const { indexedViewsIn, resetIndexes } = await import('../../view/indexes/stored-indexes.js')
   const affectedViews = async () =>
     input.usedPrefixes([...(await indexedViewsIn(kv, { prefix: commonPrefix }, { signal })).keys()])
   const views = await affectedViews()

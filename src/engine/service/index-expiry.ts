@@ -10,8 +10,8 @@
 import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { KV } from '../../kv/kv.js'
-import { entryTtlMs, isEntryName, listedName, renewalKeyOf } from '../../kv/views/index-layout.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
+import { entryTtlMs, isEntryName, listedName, renewalKeyOf } from '../../view/indexes/index-layout.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import type { ServedReplica } from './served-replica.js'
 

@@ -5,8 +5,8 @@
  * first two, and an entry must wait for its value, which may be in a group that does not serve yet.
  */
 import { fromLatin1 } from '../../base/bytes.js'
-import { isEntryName } from '../../kv/views/index-layout.js'
 import { type ExpiryItem, ExpiryKind, isExpired } from '../../protocol/entries/expiry-entry.js'
+import { isEntryName } from '../../view/indexes/index-layout.js'
 import { countsDowntime, type Deadline, readDeadline } from '../machine/expiry-index.js'
 import { proposeExpiry } from './proposals.js'
 import type { ServedReplica } from './served-replica.js'

@@ -7,7 +7,7 @@
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkPart, checkSurplus } from '../../base/options/options.js'
-import type { KeyParts } from '../../kv/view.js'
+import type { KeyParts } from '../../view/view.js'
 import { type Finding, report } from './column-findings.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
 import { jobParts } from './option-shapes.js'

@@ -2,9 +2,10 @@
  * The views that a job reads and writes. Only their prefixes and signatures travel between processes. Their functions
  * come from `reads` and `writes` in the job's module.
  */
-import type { Store } from '../../kv/store.js'
-import type { View } from '../../kv/view.js'
-import type { ViewDeclaration } from '../../kv/views/declaration.js'
+
+import type { ViewDeclaration } from '../../view/declaration.js'
+import type { Store } from '../../view/store.js'
+import type { View } from '../../view/view.js'
 
 /** A view with any types. */
 // biome-ignore lint/suspicious/noExplicitAny: a view both takes and returns its types, so only any matches every view.

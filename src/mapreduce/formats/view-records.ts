@@ -2,7 +2,7 @@
 import { asBuffer } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
 import { printableKey } from '../../base/printable.js'
-import type { ViewFormat } from '../../kv/views/format.js'
+import type { ViewFormat } from '../../view/format.js'
 import type { InputRecord } from '../api/job.js'
 import type { RecordSource } from './entries.js'
 import type { MapRecord } from './records.js'

@@ -7,8 +7,8 @@ import { asBuffer } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
-import type { CodecName, ViewFormat } from '../../kv/views/format.js'
+import { declarationOf, type ViewDeclaration } from '../../view/declaration.js'
+import type { CodecName, ViewFormat } from '../../view/format.js'
 import type { KeySource } from '../api/input.js'
 import type { AnyJob } from '../api/job.js'
 import { signatureOf, type ViewFactory } from '../api/views.js'
@@ -33,7 +33,7 @@ export const invalidJob = (message: string, cause?: unknown) =>
 /** Returns the declared views by name. The code of views is loaded only for a job that has some. */
 export async function declaredViews(job: AnyJob, use: Use): Promise<Map<string | undefined, ViewDeclaration>> {
   if (job[use] === undefined) return new Map()
-  const { View } = await import('../../kv/view.js')
+  const { View } = await import('../../view/view.js')
   const kv = { view: (prefix: string, values?: CodecName) => new View({} as ExtendedKV, prefix, values) }
   try {
     const result = job[use](kv as ViewFactory)
@@ -62,6 +62,6 @@ export async function describeViews(job: AnyJob): Promise<DescribedViews> {
 export async function formatOf(job: AnyJob, use: Use, reference: ViewReference): Promise<ViewFormat<unknown, unknown>> {
   const { codec, hasParts } = reference.view!
   const values = (await declaredViews(job, use)).get(reference.name)?.format.values ?? (codec as CodecName)
-  const { ViewFormat } = await import('../../kv/views/format.js')
+  const { ViewFormat } = await import('../../view/format.js')
   return new ViewFormat(asBuffer(reference.prefix).toString(), values, hasParts)
 }

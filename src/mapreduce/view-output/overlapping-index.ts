@@ -1,11 +1,11 @@
 /** Finds the indexes that a job's output could bypass, because they belong to a view with a shorter or a longer prefix. */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { KeyValue, KV } from '../../kv/kv.js'
-import { type IndexRecord, isLive, parseCatalog } from '../../kv/views/catalog.js'
-import { findRequired } from '../../kv/views/guards.js'
-import { rootOf, viewPrefixOf } from '../../kv/views/index-layout.js'
-import { listCatalogs } from '../../kv/views/stored-indexes.js'
 import { GuardSet, type IndexGuard } from '../../protocol/keys/index-guards.js'
+import { type IndexRecord, isLive, parseCatalog } from '../../view/indexes/catalog.js'
+import { findRequired } from '../../view/indexes/guards.js'
+import { rootOf, viewPrefixOf } from '../../view/indexes/index-layout.js'
+import { listCatalogs } from '../../view/indexes/stored-indexes.js'
 
 export type OverlappingIndexes = GuardSet<IndexGuard & { readonly index: IndexRecord }>
 

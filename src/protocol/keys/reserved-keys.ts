@@ -15,7 +15,7 @@ export const jobRecordPrefix = 'quorate/job/'
  */
 export const indexPrefix = 'quorate/index/'
 
-/** Whether a key, as Latin-1, is the catalog of a view's indexes (views/index-layout.ts). */
+/** Whether a key, as Latin-1, is the catalog of a view's indexes (view/indexes/index-layout.ts). */
 export function isCatalogName(name: string): boolean {
   return name.startsWith(indexPrefix) && name.length > indexPrefix.length + 1 && name.indexOf('\0') === name.length - 1
 }

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import type { UpdateOptions } from '../../kv/kv.js'
-import type { Store } from '../../kv/store.js'
+import type { Store } from '../../view/store.js'
 import {
   assertEntry,
   assertInvalid,

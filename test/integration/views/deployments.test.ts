@@ -1,7 +1,7 @@
 /** Indexes when releases differ, builds fail and views are deleted, on a model store in simulated time. */
 import { expect } from 'chai'
 import type { Store } from '../../../src/index.js'
-import { listIndexes, resetIndexes } from '../../../src/kv/views/stored-indexes.js'
+import { listIndexes, resetIndexes } from '../../../src/view/indexes/stored-indexes.js'
 import { simulate } from '../../queue/support/simulation.js'
 import { bypassing, collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 

@@ -1,0 +1,99 @@
+/**
+ * Freshness knows the age of a mirror, and runs the syncs that renew it, one at a time.
+ *
+ * Invariants:
+ * 1. The age counts from when the last successful sync began, however late it ended.
+ * 2. The age is the larger of two clocks' readings, because the monotonic one stops while a machine is suspended.
+ * 3. A caller is resolved only by a sync that began after its call, and leaves nothing behind when it gives up.
+ */
+import { inBackground } from '../../base/background.js'
+import { detached } from '../../base/detached.js'
+import { isTransient } from '../../base/retry.js'
+import type { Runtime } from '../../base/runtime.js'
+import type { DecodingWatch } from '../../kv/kv.js'
+
+export interface Moment {
+  readonly monotonicMs: number
+  readonly wallMs: number
+}
+
+export const momentOf = (runtime: Runtime): Moment => ({ monotonicMs: runtime.nowMs(), wallMs: runtime.wallClockMs() })
+
+export class Freshness {
+  readonly #runtime: Runtime
+  readonly #maxStaleMs: number
+  readonly #onRenewed: () => void
+  readonly #callers = new Set<PromiseWithResolvers<void>>()
+  #confirmed: Moment = { monotonicMs: Number.NEGATIVE_INFINITY, wallMs: Number.NEGATIVE_INFINITY }
+  #watch: DecodingWatch | null = null
+  #isRunning = false
+  #isWanted = false
+
+  constructor(runtime: Runtime, maxStaleMs: number, onRenewed: () => void) {
+    this.#runtime = runtime
+    this.#maxStaleMs = maxStaleMs
+    this.#onRenewed = onRenewed
+  }
+
+  get ageMs(): number {
+    const { monotonicMs, wallMs } = this.#confirmed
+    return Math.max(this.#runtime.nowMs() - monotonicMs, this.#runtime.wallClockMs() - wallMs)
+  }
+
+  get isStale(): boolean {
+    return this.#maxStaleMs !== Number.POSITIVE_INFINITY && this.ageMs > this.#maxStaleMs
+  }
+
+  /** Call it after a load, whose snapshot was requested at `since`. */
+  follow(watch: DecodingWatch, since: Moment): void {
+    this.#watch = watch
+    this.#confirmed = since
+    this.renew()
+  }
+
+  /** Starts a sync now, or after the one in flight. */
+  readonly renew = (): void => {
+    this.#isWanted = true
+    if (!this.#isRunning) inBackground(detached(() => this.#run()))
+  }
+
+  /** Waits for a new sync that leaves the copy readable. `limit` adds the caller's deadline and signal. */
+  async awaitRenewal(limit: (renewed: Promise<void>) => Promise<void>): Promise<void> {
+    const caller = Promise.withResolvers<void>()
+    this.#callers.add(caller)
+    this.renew()
+    try {
+      await limit(caller.promise)
+    } finally {
+      this.#callers.delete(caller)
+    }
+  }
+
+  rejectCallers(error: unknown): void {
+    for (const { reject } of this.#callers) reject(error)
+  }
+
+  async #run(): Promise<void> {
+    this.#isRunning = true
+    // The calls of one tick share a sync.
+    await null
+    while (this.#isWanted && this.#watch !== null) {
+      this.#isWanted = false
+      const callers = [...this.#callers]
+      const began = momentOf(this.#runtime)
+      try {
+        if (!(await this.#watch.sync())) continue
+      } catch (error) {
+        if (!isTransient(error, { idempotent: true })) this.rejectCallers(error)
+        continue
+      }
+      this.#confirmed = began
+      // A sync that has waited through an outage is already old.
+      if (this.ageMs > this.#maxStaleMs / 3) this.#isWanted = true
+      if (this.isStale) continue
+      this.#onRenewed()
+      for (const { resolve } of callers) resolve()
+    }
+    this.#isRunning = false
+  }
+}
