@@ -19,7 +19,6 @@ export type {
   TimelineReport,
   VerifyArchiveOptions,
 } from './base/archive-types.js'
-export type { DiskSpaceStatus } from './base/disk-space.js'
 export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
 export type { Durations } from './base/histogram.js'
@@ -56,11 +55,12 @@ export type {
   RecoverySummary,
   SkippedReplica,
 } from './cluster/survivors/summary.js'
+export type { SetAsideData } from './engine/directory/set-aside.js'
 export type { DiskFault } from './engine/disk-watch.js'
 export type { GroupStatus } from './engine/group-status.js'
-export type { DiskReserve } from './engine/service/space-monitor.js'
-export type { SetAsideData } from './engine/storage/directory/set-aside.js'
-export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'
+export type { OnUpgrade, UpgradeProgress } from './engine/migrations/upgrade-progress.js'
+export type { DiskReserve } from './engine/space/space-monitor.js'
+export type { DiskSpaceStatus } from './engine/space/space-status.js'
 export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'
 export type {
   CorruptFile,

@@ -10,7 +10,7 @@
  * can reach is a moved node, so no verdict would be wrong under arbitrary faults.
  */
 import { toLatin1 } from '../../src/base/bytes.js'
-import { identityKey } from '../../src/engine/storage/directory/format-version.js'
+import { identityKey } from '../../src/engine/storage/metadata/format-version.js'
 import type { FaultTargets } from './faults.js'
 import type { IdentityTrial } from './identity-plan.js'
 import type { NodePlan } from './plan.js'

@@ -1,7 +1,7 @@
 /** Converts a state database back to the layout of node directory 3, so that opening it runs the migration. */
 
 import { toLatin1 } from '../../src/base/bytes.js'
-import { identityKey, localKind } from '../../src/engine/storage/directory/format-version.js'
+import { identityKey, localKind } from '../../src/engine/storage/metadata/format-version.js'
 import { isIndexKey, sizeType, valueKeyOf, valuePrefix } from '../../src/engine/storage/state/state-layout.js'
 import { checksumBytes } from '../../src/engine/storage/state/stored-record.js'
 

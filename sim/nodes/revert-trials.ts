@@ -9,9 +9,9 @@
  * Invariant: a trial stays within the product's guarantee: a node that the copy reaches has stored a later stamp of it.
  */
 import { nodeOf } from '../../src/base/node-id.js'
+import { DataDirectory } from '../../src/engine/directory/data-directory.js'
 import { CopyGuard } from '../../src/engine/old-copies/copy-guard.js'
 import { RaftMessenger } from '../../src/engine/raft-messenger.js'
-import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
 import { metaGroup } from '../../src/protocol/entries/command.js'
 import type { ViolationCode } from '../violation.js'
 import { describeCluster } from './describe-cluster.js'

@@ -14,7 +14,7 @@ import { CorruptionError, RefusedError, UnavailableError } from '../base/errors.
 import type { Runtime } from '../base/runtime.js'
 import { explainCorruption } from '../engine/local/corruption.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
-import { checkSpace } from '../engine/service/space-gate.js'
+import { checkSpace } from '../engine/space/space-gate.js'
 import type { DatabaseReader } from '../engine/storage/leveldb/database.js'
 import { areaPrefix, readCurrentArea } from '../engine/storage/state/state-area.js'
 import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'

@@ -20,7 +20,7 @@ import { hasShard } from '../engine/machine/moves.js'
 import type { HeldState } from '../engine/raft-snapshots.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import { isRestoring } from '../engine/service/restore-gate.js'
-import { checkSpace, type GroupSpace } from '../engine/service/space-gate.js'
+import { checkSpace, type GroupSpace } from '../engine/space/space-gate.js'
 import { isBarrierEntry, readBarrierEntry } from '../protocol/entries/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../protocol/entries/command.js'
 import {

@@ -1,8 +1,8 @@
 /** MemberContext is what the services and control loops of a member share. src/node/member.ts builds it. */
 import type { ReportNotice } from '../base/notice-fields.js'
+import type { DataDirectory } from '../engine/directory/data-directory.js'
 import type { Engine } from '../engine/engine.js'
 import type { Host } from '../engine/host.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { Ownership } from '../protocol/messages/ownership.js'
 import type { Links } from '../shard/client/links.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'

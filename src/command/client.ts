@@ -79,7 +79,7 @@ export async function openExistingLocal(
   location: string,
   options: Omit<LocalOptions, 'location'> = {},
 ): Promise<LocalStore> {
-  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
+  const { localDatabaseName } = await import('../engine/directory/data-directory.js')
   if (!existsSync(join(location, localDatabaseName)))
     throw new InvalidArgumentError(`There is no local store in ${location}`)
   return openLocalDirectory({ ...options, location })

@@ -19,8 +19,8 @@ export const init: Command = {
     if (directory === '') throw new InvalidArgumentError('Expected the path of a data directory, got an empty string')
     const location = absoluteSetting('The directory', directory!)
     const [{ createInitFile }, { holdsStore }] = await Promise.all([
-      import('../engine/storage/directory/directory.js'),
-      import('../engine/storage/directory/remains.js'),
+      import('../engine/directory/directory.js'),
+      import('../engine/storage/metadata/remains.js'),
     ])
     if (await holdsStore(systemRuntime, location))
       throw new RefusedError(

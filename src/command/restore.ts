@@ -91,7 +91,7 @@ async function inputOf(file: string, { at, cluster }: CliOptions) {
 }
 
 async function restoreLocal(location: string, input: RestoreInput, options: RestoreOptions): Promise<RestoreSummary> {
-  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
+  const { localDatabaseName } = await import('../engine/directory/data-directory.js')
   // `openLocal` reports a directory that cannot be used.
   const firstCreated = await import('../engine/storage/leveldb/directories.js')
     .then(({ createPrivateDirectory }) => createPrivateDirectory(location))

@@ -16,8 +16,8 @@ import type { NodeId } from '../base/node-id.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { Timers } from '../base/timers.js'
 import { askNodes, type NodeContext, type Query } from '../transport/rpc/node-context.js'
+import type { DataDirectory } from './directory/data-directory.js'
 import type { Host } from './host.js'
-import type { DataDirectory } from './storage/directory/data-directory.js'
 
 /** Why a member cannot write: its disk has completed no write for ten seconds, or has no space left at all. */
 export type DiskFault = 'stalled' | 'full'

@@ -28,7 +28,7 @@ import type { NodeAddresses } from './node-addresses.js'
 import type { BundleStamps } from './old-copies/stamps.js'
 import { RaftMessenger } from './raft-messenger.js'
 import type { Replica, ReplicaHost } from './replica.js'
-import { lastBytes, type SpaceKeeper } from './storage/directory/space-keeper.js'
+import { lastBytes, type SpaceKeeper } from './space/space-keeper.js'
 import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {

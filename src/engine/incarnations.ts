@@ -16,9 +16,9 @@
  */
 import { memberId, type NodeId } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
+import type { DataDirectory } from './directory/data-directory.js'
 import type { Replica } from './replica.js'
-import type { DataDirectory } from './storage/directory/data-directory.js'
-import type { ReplicaRecord } from './storage/directory/identity.js'
+import type { ReplicaRecord } from './storage/metadata/identity.js'
 
 export interface IncarnationsOptions {
   readonly directory: DataDirectory

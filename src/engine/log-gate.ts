@@ -13,7 +13,7 @@
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel } from '../base/runtime.js'
-import { type SpaceKeeper, spacePollMs } from './storage/directory/space-keeper.js'
+import { type SpaceKeeper, spacePollMs } from './space/space-keeper.js'
 
 const allowanceBytes = 128 * 1024
 const termAllowanceBytes = 4096

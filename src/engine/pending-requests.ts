@@ -11,7 +11,7 @@ import { IdMap } from '../base/id-map.js'
 import type { CommandResult } from '../protocol/entries/command.js'
 import type { Refusal } from '../protocol/messages/kv-protocol.js'
 import type { Consensus, Output, RejectReason } from '../raft/types.js'
-import type { ReadReply, WriteReply } from './service/served-replica.js'
+import type { ReadReply, WriteReply } from './served-replica.js'
 
 /**
  * The outcome of a membership change or leadership transfer: null on success, and otherwise the reason for the failure.

@@ -24,8 +24,8 @@ import { type RaftSnapshotCapture, RaftSnapshotSender } from '../snapshot/sender
 import { verifiedReads } from '../snapshot/verified-reads.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Replica, ReplicaRaftSnapshots } from './replica.js'
-import { StagingRoom } from './staging-room.js'
-import type { SpaceKeeper } from './storage/directory/space-keeper.js'
+import type { SpaceKeeper } from './space/space-keeper.js'
+import { StagingRoom } from './space/staging-room.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 

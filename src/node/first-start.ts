@@ -5,8 +5,8 @@
  * Invariant: nothing here refuses a node that joins a cluster, or a directory whose bootstrap has ended.
  */
 import type { StartupPlan } from '../cluster/bootstrap/startup.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
-import { hasInitFile, lacksInitError } from '../engine/storage/directory/init-file.js'
+import type { DataDirectory } from '../engine/directory/data-directory.js'
+import { hasInitFile, lacksInitError } from '../engine/directory/init-file.js'
 import { checkEmptyStart } from './archiving.js'
 import type { MemberOptions } from './options.js'
 

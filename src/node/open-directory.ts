@@ -1,6 +1,6 @@
 /**
  * Opens a member's data directory. If the directory is corrupt and `rejoinIfCorrupt` is set, it asks the other nodes
- * (cluster/bootstrap/rejoin.ts), sets the data aside (engine/storage/directory/set-aside.ts), and opens it again.
+ * (cluster/bootstrap/rejoin.ts), sets the data aside (engine/directory/set-aside.ts), and opens it again.
  *
  * Invariant: data is set aside only for corruption, only with the consent of `planRejoin`, and is never deleted.
  */
@@ -11,14 +11,14 @@ import { planRejoin } from '../cluster/bootstrap/rejoin.js'
 import { checkExpectedCluster } from '../cluster/bootstrap/seeds.js'
 import type { StartupSettings } from '../cluster/bootstrap/startup.js'
 import { mapKey } from '../cluster/map-keeper.js'
+import { DataDirectory } from '../engine/directory/data-directory.js'
+import { lockDirectory, toOpenError } from '../engine/directory/directory.js'
+import { listSetAside, setAllAside } from '../engine/directory/set-aside.js'
 import { readValueFields } from '../engine/machine/records/value-record.js'
-import { DataDirectory } from '../engine/storage/directory/data-directory.js'
-import { lockDirectory, toOpenError } from '../engine/storage/directory/directory.js'
-import { isDamage } from '../engine/storage/directory/format-version.js'
-import { checkIdentity } from '../engine/storage/directory/identity.js'
-import { type Remains, readRemains } from '../engine/storage/directory/remains.js'
-import { listSetAside, setAllAside } from '../engine/storage/directory/set-aside.js'
 import type { FileCalls } from '../engine/storage/log/file-calls.js'
+import { isDamage } from '../engine/storage/metadata/format-version.js'
+import { checkIdentity } from '../engine/storage/metadata/identity.js'
+import { type Remains, readRemains } from '../engine/storage/metadata/remains.js'
 import { metaGroup } from '../protocol/entries/command.js'
 import { decodeClusterMap } from '../shard/map/map-codec.js'
 import type { Messenger } from '../transport/rpc/messenger.js'

@@ -25,9 +25,9 @@ import { signalOf } from '../base/signals.js'
 import { type MergeOptions, mergeSurvivors } from '../cluster/survivors/merge.js'
 import type { RecoverToBackupOptions, RecoverySummary, SkippedReplica } from '../cluster/survivors/summary.js'
 import { examineSurvivor, noClusterData, type Survivor } from '../cluster/survivors/survivor.js'
-import { DataDirectory, localDatabaseName } from '../engine/storage/directory/data-directory.js'
-import { toOpenError } from '../engine/storage/directory/directory.js'
-import { isDamage } from '../engine/storage/directory/format-version.js'
+import { DataDirectory, localDatabaseName } from '../engine/directory/data-directory.js'
+import { toOpenError } from '../engine/directory/directory.js'
+import { isDamage } from '../engine/storage/metadata/format-version.js'
 import { RunDirectory } from './run-directory.js'
 
 const databases = ['log', 'state']

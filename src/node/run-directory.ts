@@ -11,7 +11,7 @@ import { randomUUID } from 'node:crypto'
 import { closeSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs'
 import { lstat, mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import { lockFile } from '../engine/storage/directory/file-lock.js'
+import { lockFile } from '../engine/directory/file-lock.js'
 
 const prefix = 'quorate-run-'
 const generatedName = new RegExp(`^${prefix}[0-9a-f-]{36}$`)

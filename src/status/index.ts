@@ -1,6 +1,5 @@
 /** The entry point `quorate/status`: a cluster's status over HTTP. This file only re-exports. */
 export type { ArchiveStatus } from '../base/archive-types.js'
-export type { DiskSpaceStatus } from '../base/disk-space.js'
 export type { Durations } from '../base/histogram.js'
 export type { MemberId, NodeId } from '../base/node-id.js'
 export type { NoticeCode, NoticeFields } from '../base/notice-fields.js'
@@ -15,9 +14,10 @@ export type {
   RunningCheck,
 } from '../cluster/check/report.js'
 export type { MembershipState } from '../cluster/membership.js'
+export type { SetAsideData } from '../engine/directory/set-aside.js'
 export type { DiskFault } from '../engine/disk-watch.js'
 export type { GroupStatus } from '../engine/group-status.js'
-export type { SetAsideData } from '../engine/storage/directory/set-aside.js'
+export type { DiskSpaceStatus } from '../engine/space/space-status.js'
 export type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 export type * from '../lock/index.js'
 export type { JobStatus } from '../mapreduce/index.js'

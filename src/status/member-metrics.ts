@@ -10,7 +10,7 @@ import { type NodeId, nodeOf } from '../base/node-id.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import { servedShards } from '../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../engine/replica.js'
-import { readOrReport } from '../engine/service/served-replica.js'
+import { readOrReport } from '../engine/served-replica.js'
 
 /** The measurements of one replica. Counters start at 0 when the replica starts. */
 export interface GroupMetrics {

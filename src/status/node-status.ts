@@ -1,14 +1,14 @@
 /** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
 
 import type { ArchiveStatus } from '../base/archive-types.js'
-import type { DiskSpaceStatus } from '../base/disk-space.js'
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
 import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
+import type { SetAsideData } from '../engine/directory/set-aside.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
-import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
+import type { DiskSpaceStatus } from '../engine/space/space-status.js'
 import type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { BrokenLink } from '../shard/client/links.js'

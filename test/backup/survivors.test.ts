@@ -1,6 +1,6 @@
 /** Crashes a simulated cluster during transactions and shard moves, and recovers it from the disks that survive. */
 import { expect } from 'chai'
-import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../src/engine/directory/data-directory.js'
 import { LogStore } from '../../src/engine/storage/log/log-store.js'
 import type { Store } from '../../src/index.js'
 import { MoveAction } from '../../src/protocol/entries/move-entry.js'

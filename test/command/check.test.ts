@@ -1,7 +1,7 @@
 /** Runs `quorate check` against a cluster with real LevelDB directories and sockets. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { localDatabaseName } from '../../src/engine/storage/directory/data-directory.js'
+import { localDatabaseName } from '../../src/engine/directory/data-directory.js'
 import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { type CheckReport, openLocal } from '../../src/index.js'
 import { alterValue, statesOf } from '../cluster/check/support.js'

@@ -1,9 +1,9 @@
 /** Tests how Incarnations starts several replicas concurrently, and what happens when one fails to start. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
+import { DataDirectory } from '../../src/engine/directory/data-directory.js'
 import { Incarnations } from '../../src/engine/incarnations.js'
-import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
-import type { ReplicaRecord } from '../../src/engine/storage/directory/identity.js'
+import type { ReplicaRecord } from '../../src/engine/storage/metadata/identity.js'
 import { failureOf, until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { EngineFixture, ticks } from './support/engine-fixture.js'

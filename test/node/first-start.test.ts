@@ -3,7 +3,7 @@ import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../sim/nodes/seams.js'
-import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../src/engine/directory/data-directory.js'
 import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { type MemberOptions, type Node, open, openLocal, verifyArchive } from '../../src/index.js'
 import { expectFailure } from '../backup/archive/support.js'

@@ -5,7 +5,7 @@ import { createWriteStream, mkdirSync, readdirSync, readFileSync, renameSync, rm
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { createInitFile } from '../../src/engine/storage/directory/directory.js'
+import { createInitFile } from '../../src/engine/directory/directory.js'
 import { openLocal, type RestoreSource, verifyArchive } from '../../src/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { expectFailure, scenario, withRestored } from '../backup/archive/support.js'

@@ -1,5 +1,6 @@
 /** Injected bugs in the recognition of old copies of data directories. */
 import { OldCopyWatch } from '../../../src/cluster/old-copy-watch.js'
+import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Host } from '../../../src/engine/host.js'
 import { Incarnations } from '../../../src/engine/incarnations.js'
 import {
@@ -10,7 +11,6 @@ import {
   OwnLineage,
 } from '../../../src/engine/old-copies/own-lineage.js'
 import { PeerStamps } from '../../../src/engine/old-copies/peer-stamps.js'
-import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
 import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutation.js'
 

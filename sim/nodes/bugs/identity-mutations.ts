@@ -2,7 +2,7 @@
 import { CloneGuard } from '../../../src/cluster/bootstrap/clone-guard.js'
 import { CloneWitness, Finding } from '../../../src/cluster/bootstrap/clone-witness.js'
 import { SecondClusterGuard } from '../../../src/cluster/bootstrap/second-cluster.js'
-import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import type { NodeMutation } from './mutation.js'
 

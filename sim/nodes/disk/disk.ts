@@ -14,7 +14,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { CorruptionError, RefusedError } from '../../../src/base/errors.js'
-import type { LogDatabase } from '../../../src/engine/storage/directory/raft-log.js'
+import type { LogDatabase } from '../../../src/engine/directory/raft-log.js'
 import { copyDatabaseFiles, type PauseWrites } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type {
   DatabaseBatch,

@@ -5,15 +5,15 @@
  * Invariant: a log is changed only after a power failure, when no write is in flight or cached.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
+import { cleanupKey } from '../../../src/engine/directory/raft-log.js'
 import { decodeLineage, encodeLineage, lineageKey } from '../../../src/engine/old-copies/own-lineage.js'
-import { identityKey, nodeVersion } from '../../../src/engine/storage/directory/format-version.js'
-import { cleanupKey } from '../../../src/engine/storage/directory/raft-log.js'
 import { type Anchor, readAnchor } from '../../../src/engine/storage/log/anchor.js'
 import { bytesOf, findFrames } from '../../../src/engine/storage/log/frames.js'
 import type { LogFile } from '../../../src/engine/storage/log/log-files.js'
 import { decodeRunEntries } from '../../../src/engine/storage/log/log-records.js'
 import { LogScan, type ScannedLog } from '../../../src/engine/storage/log/log-scan.js'
 import { Segment } from '../../../src/engine/storage/log/segment-pool.js'
+import { identityKey, nodeVersion } from '../../../src/engine/storage/metadata/format-version.js'
 import type { DatabaseFile, SimulatedDisk } from './disk.js'
 import { encodeLegacyLog, encodeLegacyMark } from './legacy-log.js'
 

@@ -8,9 +8,9 @@
 import { closeSync, existsSync, openSync, realpathSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { localDatabaseName } from '../../engine/storage/directory/data-directory.js'
-import { toOpenError } from '../../engine/storage/directory/directory.js'
-import { lockFileShared } from '../../engine/storage/directory/file-lock.js'
+import { localDatabaseName } from '../../engine/directory/data-directory.js'
+import { toOpenError } from '../../engine/directory/directory.js'
+import { lockFileShared } from '../../engine/directory/file-lock.js'
 
 export interface SourceDirectory {
   /** The real path of the directory's database. */
@@ -34,7 +34,7 @@ export function lockSource(location: string): SourceDirectory {
   const directory = realpathSync(location)
   const database = join(directory, localDatabaseName)
   const release = lockForReading(directory, database)
-  // See engine/storage/directory/upgrade.ts.
+  // See engine/migrations/upgrade.ts.
   if (
     existsSync(join(database, 'whole')) ||
     (existsSync(join(database, 'copy')) && !existsSync(join(database, 'CURRENT')))

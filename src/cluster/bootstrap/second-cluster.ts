@@ -9,8 +9,8 @@
  */
 import { inBackground } from '../../base/background.js'
 import { RefusedError } from '../../base/errors.js'
-import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
-import type { LoneStart } from '../../engine/storage/directory/lone-start.js'
+import type { DataDirectory } from '../../engine/directory/data-directory.js'
+import type { LoneStart } from '../../engine/storage/metadata/lone-start.js'
 import type { Address } from '../../transport/transport.js'
 import type { MemberContext } from '../member-context.js'
 import { isSameAddress } from './advertised-address.js'

@@ -27,8 +27,8 @@ import { memberId } from '../../base/node-id.js'
 import { checkMemberVersion, protocol } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
-import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
-import type { Identity, PendingAdmission, ReplicaRecord } from '../../engine/storage/directory/identity.js'
+import type { DataDirectory } from '../../engine/directory/data-directory.js'
+import type { Identity, PendingAdmission, ReplicaRecord } from '../../engine/storage/metadata/identity.js'
 import {
   type BootstrapOptions,
   beginningAt,

@@ -1,7 +1,7 @@
 /** CorruptState is what a node knows about a corrupt state until it is rebuilt. It outlives reloads of the replica. */
 import type { CorruptionError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { Corruption } from '../service/served-replica.js'
+import type { Corruption } from '../served-replica.js'
 import { Damage } from './corruption-marks.js'
 
 export class CorruptState implements Corruption {

@@ -10,9 +10,9 @@
 import type { CorruptionError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { DataDirectory } from '../directory/data-directory.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
-import type { DataDirectory } from '../storage/directory/data-directory.js'
 import { handOver, nodesWith, StateHealth, type StateSurveys } from './state-health.js'
 
 export interface DatabaseReplacementOptions {

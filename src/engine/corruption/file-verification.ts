@@ -10,8 +10,8 @@
 
 import type { CorruptionError } from '../../base/errors.js'
 import type { ReportNotice } from '../../base/notice-fields.js'
+import type { DataDirectory } from '../directory/data-directory.js'
 import type { Host } from '../host.js'
-import type { DataDirectory } from '../storage/directory/data-directory.js'
 import type { Pace } from '../storage/leveldb/database.js'
 import type { Repairs } from './repairs.js'
 import { affects, errorOfFile } from './state-verifier.js'

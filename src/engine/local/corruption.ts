@@ -2,7 +2,7 @@
 import { warnOfFailure } from '../../base/background.js'
 import { CorruptionError, messageOf, QuorateError } from '../../base/errors.js'
 import { printable } from '../../base/printable.js'
-import { UnknownVersionError } from './local-identity.js'
+import { UnknownVersionError } from '../storage/metadata/local-identity.js'
 
 const maxWarnings = 100
 

@@ -16,23 +16,26 @@ import type { ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
 import { newRun } from '../../protocol/entries/run-entry.js'
 import { explainViolation, InvariantError } from '../../raft/invariant.js'
+import { localDatabaseName } from '../directory/data-directory.js'
+import { checkpointsDirectory, type OwnedDirectory, openDirectory, removeInitFile } from '../directory/directory.js'
 import { KvMachine } from '../machine/kv-machine.js'
 import { decodeRecord } from '../machine/records/records.js'
-import type { ReplicaSource } from '../service/served-replica.js'
-import type { DiskReserve } from '../service/space-monitor.js'
-import { localDatabaseName } from '../storage/directory/data-directory.js'
-import {
-  checkpointsDirectory,
-  type OwnedDirectory,
-  openDirectory,
-  removeInitFile,
-} from '../storage/directory/directory.js'
-import { identityKey, localVersion } from '../storage/directory/format-version.js'
-import { migrateState } from '../storage/directory/migrate-state.js'
-import { directoryKinds } from '../storage/directory/upgrade.js'
-import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'
+import { migrateState } from '../migrations/migrate-state.js'
+import { directoryKinds } from '../migrations/upgrade.js'
+import type { OnUpgrade } from '../migrations/upgrade-progress.js'
+import type { ReplicaSource } from '../served-replica.js'
+import { LocalSpace } from '../space/local-space.js'
+import type { DiskReserve } from '../space/space-monitor.js'
 import { disableCorruptBlocks } from '../storage/leveldb/corruption/before-open.js'
 import type { Database, OpenDatabase } from '../storage/leveldb/database.js'
+import { identityKey, localVersion } from '../storage/metadata/format-version.js'
+import {
+  decodeIdentity,
+  defaultShards,
+  encodeIdentity,
+  idBytes,
+  type LocalIdentity,
+} from '../storage/metadata/local-identity.js'
 import { StallClock } from '../storage/stall-clock.js'
 import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
@@ -43,9 +46,7 @@ import { StorageCloser } from '../storage/storage-closer.js'
 import { watchDatabase } from '../storage/watched-storage.js'
 import { fitBacklog, fitToVolume } from '../tuning.js'
 import { explainCorruption, withRemedy } from './corruption.js'
-import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
-import { LocalSpace } from './local-space.js'
 
 /** The group that owns all shards. */
 export const localGroup = 1

@@ -17,8 +17,8 @@ import type { Runtime } from '../../base/runtime.js'
 import type { CommandResult } from '../../protocol/entries/command.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 import { LogClock } from '../machine/log-clock.js'
+import type { Corruption, ReadReply, WriteReply } from '../served-replica.js'
 import type { TimedReplica } from '../service/downtime.js'
-import type { Corruption, ReadReply, WriteReply } from '../service/served-replica.js'
 import type { StateStore } from '../storage/state/state-store.js'
 
 /**

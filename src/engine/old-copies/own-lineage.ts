@@ -11,7 +11,7 @@
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { DataDirectory } from '../storage/directory/data-directory.js'
+import type { DataDirectory } from '../directory/data-directory.js'
 import { emptyStamp, type Lineage, lacks, type Run, type Stamp, stampAt, withRun } from './stamps.js'
 
 export const lineageKey = Uint8Array.of(0x00, 0x09)

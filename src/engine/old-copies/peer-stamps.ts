@@ -6,7 +6,7 @@
  */
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { DataDirectory } from '../storage/directory/data-directory.js'
+import type { DataDirectory } from '../directory/data-directory.js'
 import { emptyStamp, isLater, readStamp, type Stamp, type StampExchange, writeStamp } from './stamps.js'
 
 const key = Uint8Array.of(0x00, 0x0a)

@@ -16,9 +16,9 @@ import {
 } from '../../protocol/messages/archive-protocol.js'
 import { ReplyStatus, type RequestHead } from '../../protocol/messages/kv-protocol.js'
 import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
+import type { ServedReplica } from '../served-replica.js'
+import { refuse } from '../served-replica.js'
 import { replyCorrupt } from './corrupt-replica.js'
-import type { ServedReplica } from './served-replica.js'
-import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import type { WatchService } from './watch-service.js'
 

@@ -20,8 +20,8 @@ import {
   reservationPollMs,
 } from '../../protocol/messages/transaction-protocol.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
-import type { ServedReplica } from './served-replica.js'
-import { readOrReport } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
+import { readOrReport } from '../served-replica.js'
 
 /** How long a request waits for a lock before its client has to send it again. It is well below a request's timeout. */
 const maxLockWaitMs = 250

@@ -11,8 +11,8 @@ import { readTransaction } from '../../protocol/entries/transaction.js'
 import { ReplyStatus } from '../../protocol/messages/kv-protocol.js'
 import { encodeUnreadable, ReplyCause, type ReplyTo } from '../../protocol/messages/replies.js'
 import type { KvMachine } from '../machine/kv-machine.js'
-import type { ServedReplica } from './served-replica.js'
-import { readOrReport } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
+import { readOrReport } from '../served-replica.js'
 
 /** Whether a replica runs, and its state may be used to respond to others. */
 export function isServing({ stopped, corruption }: Pick<ServedReplica, 'stopped' | 'corruption'>): boolean {

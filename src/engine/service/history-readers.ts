@@ -11,7 +11,7 @@ import { getOrCreate } from '../../base/get-or-create.js'
 import { encodeReleaseEntry } from '../../protocol/entries/release-entry.js'
 import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../protocol/messages/watch-protocol.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
-import type { ServedReplica } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 /** Beyond this number in a group, the reader that has been silent for longest is forgotten. */

@@ -13,7 +13,7 @@ import type { KV } from '../../kv/kv.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
 import { entryTtlMs, isEntryName, listedName, renewalKeyOf } from '../../view/indexes/index-layout.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
-import type { ServedReplica } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
 
 interface Placement {
   readonly shards: number

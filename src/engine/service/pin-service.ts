@@ -22,8 +22,8 @@ import {
 } from '../../protocol/messages/pin-protocol.js'
 import type { ReplyTo } from '../../protocol/messages/replies.js'
 import { maxPins } from '../machine/pins/pins.js'
-import type { ServedReplica } from './served-replica.js'
-import { refuse } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
+import { refuse } from '../served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 import type { WatchService } from './watch-service.js'
 

@@ -19,10 +19,10 @@ import {
 import { emptyBody, maxReadReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
 import { PinnedReader } from '../machine/pinned-reader.js'
 import type { Pin } from '../machine/pins/pin.js'
+import type { ServedReplica } from '../served-replica.js'
+import { readOrReport } from '../served-replica.js'
 import { isServing, replyCorrupt } from './corrupt-replica.js'
 import type { ScanService } from './scan-service.js'
-import type { ServedReplica } from './served-replica.js'
-import { readOrReport } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 export class PinnedReadService {

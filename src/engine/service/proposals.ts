@@ -1,7 +1,7 @@
 /** Proposes the log entries that a leader writes by itself, and for which no client waits. */
 import { stampEntry } from '../../protocol/entries/command.js'
 import { type ExpiryItem, encodeExpiryEntry } from '../../protocol/entries/expiry-entry.js'
-import type { ServedReplica } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
 
 /** Resolves to whether the entry was applied. */
 export function proposeEntry(replica: ServedReplica, entry: Uint8Array): Promise<boolean> {

@@ -16,8 +16,8 @@ import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/m
 import { isRestoreEntry } from '../../protocol/entries/restore-entry.js'
 import { contains, type RangeRead } from '../../protocol/keys/footprint.js'
 import { isRevocation } from '../machine/transactions/key-locks.js'
-import type { ServedReplica } from './served-replica.js'
-import { readOrReport } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
+import { readOrReport } from '../served-replica.js'
 
 /** A key, the keys that a lease has when it ends, or null for any key. */
 type PendingWrite = string | { readonly shard: number; readonly lease: string } | null

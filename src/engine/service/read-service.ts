@@ -21,10 +21,10 @@ import {
 import { encodeLocked, maxReadReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
 import { encodeVerdict, readValidation } from '../../protocol/messages/transaction-protocol.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
+import type { ReadReply, ServedReplica } from '../served-replica.js'
+import { readOrReport, refuse } from '../served-replica.js'
 import { firstLock } from './contention.js'
 import { replyCorrupt } from './corrupt-replica.js'
-import type { ReadReply, ServedReplica } from './served-replica.js'
-import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 /** The total size of responses that were read speculatively, before leadership was confirmed. */

@@ -7,7 +7,7 @@
 
 import { metaGroup } from '../../protocol/entries/command.js'
 import type { InitialRestore } from '../../protocol/messages/ownership.js'
-import type { ServedReplica } from './served-replica.js'
+import type { ServedReplica } from '../served-replica.js'
 
 /** @internal Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
 export function isRestoring(

@@ -22,10 +22,10 @@ import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
+import type { ServedReplica } from '../served-replica.js'
+import { refuse } from '../served-replica.js'
 import { replyCorrupt } from './corrupt-replica.js'
 import { type ReadService, trackWrites } from './read-service.js'
-import type { ServedReplica } from './served-replica.js'
-import { refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 /** The number of pages that are read at once. Further scans wait, up to `maxWaitingScans`, and then are refused. */

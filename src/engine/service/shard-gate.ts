@@ -20,9 +20,9 @@ import {
 import type { Ownership } from '../../protocol/messages/ownership.js'
 import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
+import type { ServedReplica } from '../served-replica.js'
+import { refuse } from '../served-replica.js'
 import type { Contention } from './contention.js'
-import type { ServedReplica } from './served-replica.js'
-import { refuse } from './served-replica.js'
 
 /** What the parts of KvService share. */
 export interface ServiceContext {

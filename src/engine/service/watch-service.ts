@@ -28,10 +28,10 @@ import {
   type WatchSection,
 } from '../../protocol/messages/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
+import type { ServedReplica } from '../served-replica.js'
+import { readOrReport, refuse } from '../served-replica.js'
 import { isServing, replyCorrupt } from './corrupt-replica.js'
 import { HistoryReaders } from './history-readers.js'
-import type { ServedReplica } from './served-replica.js'
-import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
 export interface WatchLimits {

@@ -24,14 +24,14 @@ import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
 import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../protocol/messages/kv-protocol.js'
 import { maxReplyBytes, noSpacePrefix, type ReplyTo } from '../../protocol/messages/replies.js'
+import type { ServedReplica, WriteReply } from '../served-replica.js'
+import { readOrReport, refuse } from '../served-replica.js'
+import { type GroupSpace, SpaceGate, type SpaceRefusal } from '../space/space-gate.js'
+import { toRefusal, withPlaceholders } from '../space/space-refusal.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
-import type { ServedReplica, WriteReply } from './served-replica.js'
-import { readOrReport, refuse } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
-import { type GroupSpace, SpaceGate, type SpaceRefusal } from './space-gate.js'
-import { toRefusal, withPlaceholders } from './space-refusal.js'
 
 /** Receives the name of a view's catalog that a client without index guards may have written. */
 export type OnUnguarded = (name: string) => void

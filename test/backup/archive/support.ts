@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { StoreSource } from '../../../src/backup/archive/store-source.js'
-import { createInitFile } from '../../../src/engine/storage/directory/directory.js'
+import { createInitFile } from '../../../src/engine/directory/directory.js'
 import {
   type ArchiveOptions,
   type KV,

@@ -5,8 +5,8 @@
 
 import { Writer } from '../../../src/base/codec.js'
 import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
+import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Engine } from '../../../src/engine/engine.js'
-import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
 import type { Database, DatabaseBatch, OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning } from '../../../src/engine/tuning.js'

@@ -2,7 +2,7 @@
 import { readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
-import { checkpointsDirectory } from '../../../src/engine/storage/directory/directory.js'
+import { checkpointsDirectory } from '../../../src/engine/directory/directory.js'
 import { checksumBytes } from '../../../src/engine/storage/state/stored-record.js'
 
 export async function withLevel<Result>(

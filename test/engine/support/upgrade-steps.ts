@@ -7,7 +7,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
-import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Level } from '../../../src/engine/storage/leveldb/level.js'
 import type { OnUpgrade } from '../../../src/index.js'
 import { openLocalStore } from '../../../src/node/local-store.js'

@@ -3,7 +3,7 @@
 import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { deleteState } from '../../../src/engine/storage/state/state-area.js'
 import {
   inspectFolder,

@@ -2,7 +2,7 @@
 
 import { pollUntil } from '../../../src/base/retry.js'
 import type { Runtime } from '../../../src/base/runtime.js'
-import { Volume } from '../../../src/engine/storage/directory/volume.js'
+import { Volume } from '../../../src/engine/space/volume.js'
 import type { OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
 import { type MemberOptions, type Node, openNode, type QuorateError, type Store } from '../../../src/index.js'
 import { loadForSimulation } from '../../../src/node/open-node.js'
