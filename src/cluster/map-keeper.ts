@@ -27,8 +27,8 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { Address } from '../transport/transport.js'
-import { isSameAddress } from './bootstrap/advertised-address.js'
-import { decodeIntroduction, encodeIntroduction, type Introduction } from './bootstrap/introduction.js'
+import { isSameAddress } from './discovery/advertised-address.js'
+import { decodeIntroduction, encodeIntroduction, type Introduction } from './discovery/introduction.js'
 
 export const mapKey = Buffer.from('cluster-map')
 

@@ -14,6 +14,7 @@ import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import type { CheckState } from '../cluster/check/check-state.js'
 import type { ClusterSpace } from '../cluster/cluster-space.js'
+import type { IdentityGuards } from '../cluster/identity/identity-guards.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { Membership } from '../cluster/membership.js'
 import type { JobStatus } from '../mapreduce/index.js'
@@ -28,7 +29,6 @@ import type { Notices } from '../status/notices.js'
 import type { Readiness } from '../status/readiness.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
 import type { Transport } from '../transport/transport.js'
-import type { IdentityGuards } from './identity-guards.js'
 
 /** The components that only a member has. */
 export interface MemberParts extends MemberContext {

@@ -1,7 +1,7 @@
 /** Tests how a node's copy of the cluster map stays up to date. Peers are stubbed. */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
-import { encodeIntroduction } from '../../src/cluster/bootstrap/introduction.js'
+import { encodeIntroduction } from '../../src/cluster/discovery/introduction.js'
 import { MapKeeper } from '../../src/cluster/map-keeper.js'
 import type { KvClient } from '../../src/shard/client/kv-client.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'

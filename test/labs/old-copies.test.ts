@@ -6,7 +6,7 @@ import { DataDirectory } from '../../src/engine/directory/data-directory.js'
 import { Host } from '../../src/engine/host.js'
 import { CopyGuard } from '../../src/engine/old-copies/copy-guard.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
-import { scenario } from '../cluster/bootstrap/identity-lab.js'
+import { scenario } from '../cluster/identity/identity-lab.js'
 import { HealthLab, healthScenario } from './support/health-lab.js'
 
 const suspicions = (lab: HealthLab, server: number) =>

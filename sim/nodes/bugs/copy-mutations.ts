@@ -1,5 +1,5 @@
 /** Injected bugs in the recognition of old copies of data directories. */
-import { OldCopyWatch } from '../../../src/cluster/old-copy-watch.js'
+import { OldCopyWatch } from '../../../src/cluster/identity/old-copy-watch.js'
 import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Host } from '../../../src/engine/host.js'
 import { Incarnations } from '../../../src/engine/incarnations.js'

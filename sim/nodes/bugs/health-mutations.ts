@@ -1,5 +1,5 @@
 /** Injected bugs in `cluster.checkStop` and in readiness. Most of them falsify what the check learns from the nodes. */
-import { CloneGuard } from '../../../src/cluster/bootstrap/clone-guard.js'
+import { CloneGuard } from '../../../src/cluster/identity/clone-guard.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
 import { type PeerReplica, statusQuery } from '../../../src/cluster/peer-status.js'
 import { linkMethod } from '../../../src/cluster/survey.js'

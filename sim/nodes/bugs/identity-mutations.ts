@@ -1,7 +1,7 @@
 /** Injected bugs in the refusal of clones and of accidental second clusters. */
-import { CloneGuard } from '../../../src/cluster/bootstrap/clone-guard.js'
-import { CloneWitness, Finding } from '../../../src/cluster/bootstrap/clone-witness.js'
-import { SecondClusterGuard } from '../../../src/cluster/bootstrap/second-cluster.js'
+import { CloneGuard } from '../../../src/cluster/identity/clone-guard.js'
+import { CloneWitness, Finding } from '../../../src/cluster/identity/clone-witness.js'
+import { SecondClusterGuard } from '../../../src/cluster/identity/second-cluster.js'
 import { DataDirectory } from '../../../src/engine/directory/data-directory.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import type { NodeMutation } from './mutation.js'

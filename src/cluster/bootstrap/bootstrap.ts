@@ -51,6 +51,7 @@ import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import { describeSeed } from '../discovery/seeds.js'
 import type { Bindings } from './bindings.js'
 import {
   type Agreement,
@@ -61,7 +62,6 @@ import {
   otherDirectoryCode,
   otherListCode,
 } from './bootstrap-messages.js'
-import { describeSeed } from './seeds.js'
 
 const requestTimeoutMs = 500
 /** How many candidate addresses are kept for one peer. */

@@ -15,14 +15,14 @@ import { beginningAt, protocolVersionOf, withVersionAtLeast } from '../../shard/
 import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
+import { checkRunningCluster } from '../discovery/older-members.js'
+import type { OwnAddress } from '../discovery/own-address.js'
+import { checkExpectedCluster } from '../discovery/seeds.js'
 import type { MemberContext } from '../member-context.js'
 import { Bindings } from './bindings.js'
 import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
 import type { BootstrapRequest } from './bootstrap-messages.js'
 import { restoreListId, withRestore } from './initial-restore.js'
-import { checkRunningCluster } from './older-members.js'
-import type { OwnAddress } from './own-address.js'
-import { checkExpectedCluster } from './seeds.js'
 import { checkIdNotInUse, initialReplicas, prefersSeeds, type StartupSettings } from './startup.js'
 
 export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'> {

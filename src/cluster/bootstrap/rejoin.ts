@@ -21,10 +21,10 @@ import { type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import { isSameAddress } from '../discovery/advertised-address.js'
+import { checkRunningCluster } from '../discovery/older-members.js'
+import { describeSeed } from '../discovery/seeds.js'
 import { decodeStatus, type PeerStatus, statusMethod } from '../peer-status.js'
-import { isSameAddress } from './advertised-address.js'
-import { checkRunningCluster } from './older-members.js'
-import { describeSeed } from './seeds.js'
 import { checkIdNotInUse, randomDirectoryId } from './startup.js'
 
 export interface RejoinOptions {

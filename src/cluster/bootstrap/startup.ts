@@ -40,11 +40,11 @@ import { makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import { isSameAddress } from './advertised-address.js'
+import { isSameAddress } from '../discovery/advertised-address.js'
+import { anonymousIntroduction } from '../discovery/introduction.js'
+import { checkExpectedCluster, checkNoOlderMembers, describeCluster } from '../discovery/seeds.js'
+import { checkNotSecondCluster } from '../identity/second-cluster.js'
 import { checkBootstrappedFromBackup, withRestore } from './initial-restore.js'
-import { anonymousIntroduction } from './introduction.js'
-import { checkNotSecondCluster } from './second-cluster.js'
-import { checkExpectedCluster, checkNoOlderMembers, describeCluster } from './seeds.js'
 
 /** The options that determine how a node enters a cluster. */
 export interface StartupSettings {

@@ -5,7 +5,7 @@
  * Invariants:
  * 1. The remembered stamp is compared before any message of its bundle is delivered. An old copy therefore neither
  *    answers a node that knew a later state of it, nor counts that node's vote.
- * 2. A held replica never runs again. Its log and state stay until cluster/old-copy-watch.ts destroys it.
+ * 2. A held replica never runs again. Its log and state stay until cluster/identity/old-copy-watch.ts destroys it.
  * 3. A directory issues no stamp until it has a replica that is not held. An old copy that only waits therefore leaves
  *    no trace on its peers, and the right directory can still take its place.
  */

@@ -1,6 +1,6 @@
 /** Tests a client whose cluster map has an outdated address for the leader. */
 import { expect } from 'chai'
-import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
+import { encodeIntroduction } from '../../../src/cluster/discovery/introduction.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
 import { ReplyStatus } from '../../../src/protocol/messages/kv-protocol.js'
 import { encodeClusterMap } from '../../../src/shard/map/map-codec.js'

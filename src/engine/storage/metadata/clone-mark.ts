@@ -1,4 +1,4 @@
-/** The record of a data directory that was refused as a clone (cluster/bootstrap/clone-guard.ts). */
+/** The record of a data directory that was refused as a clone (cluster/identity/clone-guard.ts). */
 import { Reader, Writer } from '../../../base/codec.js'
 import type { Database, DatabaseBatch } from '../leveldb/database.js'
 

@@ -1,4 +1,4 @@
-/** The record of a node that has created a cluster alone and from nothing (cluster/bootstrap/second-cluster.ts). */
+/** The record of a node that has created a cluster alone and from nothing (cluster/identity/second-cluster.ts). */
 import { Reader, Writer } from '../../../base/codec.js'
 import type { Database, DatabaseBatch } from '../leveldb/database.js'
 

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { RefusedError, UnavailableError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { describeCluster } from '../../../src/cluster/bootstrap/seeds.js'
+import { describeCluster } from '../../../src/cluster/discovery/seeds.js'
 import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
 import { failureOf } from '../../support/conditions.js'
 

@@ -1,6 +1,6 @@
 /** Tests which address an initial member advertises when the bootstrap list is wrong, in simulated time. */
 import { expect } from 'chai'
-import { OwnAddress } from '../../../src/cluster/bootstrap/own-address.js'
+import { OwnAddress } from '../../../src/cluster/discovery/own-address.js'
 import { openNode, UnavailableError } from '../../../src/index.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

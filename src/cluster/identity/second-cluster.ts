@@ -12,10 +12,10 @@ import { RefusedError } from '../../base/errors.js'
 import type { DataDirectory } from '../../engine/directory/data-directory.js'
 import type { LoneStart } from '../../engine/storage/metadata/lone-start.js'
 import type { Address } from '../../transport/transport.js'
+import { isSameAddress } from '../discovery/advertised-address.js'
+import type { OwnAddress } from '../discovery/own-address.js'
+import { describeStranger } from '../discovery/seeds.js'
 import type { MemberContext } from '../member-context.js'
-import { isSameAddress } from './advertised-address.js'
-import type { OwnAddress } from './own-address.js'
-import { describeStranger } from './seeds.js'
 
 export interface SecondClusterOptions extends MemberContext {
   readonly ownAddress: OwnAddress

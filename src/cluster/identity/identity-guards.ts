@@ -4,10 +4,10 @@
  *
  * Invariant: a stopped member serves nothing and has left the network, even if the application keeps it open.
  */
-import { inBackground } from '../base/background.js'
-import type { RefusedError } from '../base/errors.js'
-import { CloneGuard, type CloneGuardOptions } from '../cluster/bootstrap/clone-guard.js'
-import { SecondClusterGuard } from '../cluster/bootstrap/second-cluster.js'
+import { inBackground } from '../../base/background.js'
+import type { RefusedError } from '../../base/errors.js'
+import { CloneGuard, type CloneGuardOptions } from './clone-guard.js'
+import { SecondClusterGuard } from './second-cluster.js'
 
 export interface IdentityGuardsOptions extends Omit<CloneGuardOptions, 'stop'> {
   /** Ends the member's background work. */

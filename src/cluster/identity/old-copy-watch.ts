@@ -7,16 +7,16 @@
  * 2. A held replica is destroyed only if its group no longer exists, or has a leader with a sound state that a majority
  *    has just confirmed. Held replicas are silent, so they are no part of that majority.
  */
-import { inBackground } from '../base/background.js'
-import { ControlLoop } from '../base/control-loop.js'
-import { memberId, type NodeId } from '../base/node-id.js'
-import { requestHealth, StateHealth } from '../engine/corruption/state-health.js'
-import type { HeldReplica } from '../engine/old-copies/own-lineage.js'
-import type { Replica } from '../engine/replica.js'
-import { askNode, askNodes } from '../transport/rpc/node-context.js'
-import { MembershipResponse, membershipQuery } from './balance/replica-service.js'
-import { TaskFailures } from './balance/task-failures.js'
-import type { BalanceContext } from './member-context.js'
+import { inBackground } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
+import { memberId, type NodeId } from '../../base/node-id.js'
+import { requestHealth, StateHealth } from '../../engine/corruption/state-health.js'
+import type { HeldReplica } from '../../engine/old-copies/own-lineage.js'
+import type { Replica } from '../../engine/replica.js'
+import { askNode, askNodes } from '../../transport/rpc/node-context.js'
+import { MembershipResponse, membershipQuery } from '../balance/replica-service.js'
+import { TaskFailures } from '../balance/task-failures.js'
+import type { BalanceContext } from '../member-context.js'
 
 const intervalMs = 1000
 /** A search for a clone ends about five seconds after its first response, but a peer may never get that response. */

@@ -17,11 +17,11 @@ import { QuorateError, RefusedError } from '../../base/errors.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Address } from '../../transport/transport.js'
+import { isSameAddress } from '../discovery/advertised-address.js'
+import type { OwnAddress } from '../discovery/own-address.js'
+import { describeSeed, describeStranger } from '../discovery/seeds.js'
 import type { MemberContext } from '../member-context.js'
-import { isSameAddress } from './advertised-address.js'
 import { CloneWitness, decodeSighting, encodeProcess, Finding, findOriginalMethod } from './clone-witness.js'
-import type { OwnAddress } from './own-address.js'
-import { describeSeed, describeStranger } from './seeds.js'
 
 export interface CloneGuardOptions extends MemberContext {
   readonly ownAddress: OwnAddress
