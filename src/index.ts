@@ -76,8 +76,6 @@ export type {
   Pace,
 } from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
-export { open } from './environment/open.js'
-export type * from './environment/types.js'
 export type * from './kv/kv.js'
 export type * from './kv/transaction.js'
 export type * from './lock/index.js'
@@ -100,6 +98,8 @@ export {
   toFolder,
   toKv,
 } from './mapreduce/index.js'
+export { open } from './node/environment/open.js'
+export type * from './node/environment/types.js'
 export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
 export { Node, type NodeEvents } from './node/node.js'
 export {

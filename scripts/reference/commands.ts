@@ -1,7 +1,7 @@
 /** Writes docs/reference/commands.md from the definitions that `--help` prints. */
 import type { Command } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
-import { variableOf } from '../../src/environment/setting-table.js'
+import { variableOf } from '../../src/node/environment/setting-table.js'
 import { environmentVariables } from './environment.js'
 import { blocks, code, codeBlock, escapeText, page, table } from './markdown.js'
 

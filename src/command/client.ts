@@ -8,9 +8,9 @@
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
-import { transportHelp } from '../environment/setting-table.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LocksOptions } from '../lock/index.js'
+import { transportHelp } from '../node/environment/setting-table.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import type { LocalOptions } from '../node/options.js'
@@ -45,8 +45,8 @@ export async function openClient(
   const source = option === undefined ? 'QUORATE_SEEDS' : '--seeds'
   const seeds = list.trim().split(/[\s,]+/)
   const [{ SettingReader }, { ConfiguredTransport }] = await Promise.all([
-    import('../environment/setting-reader.js'),
-    import('../environment/configured-transport.js'),
+    import('../node/environment/setting-reader.js'),
+    import('../node/environment/configured-transport.js'),
   ])
   const read = new SettingReader({ transport: module }, process.env)
   const invalid = seeds.find((seed) => read.usesTcp && !/^[^/]+:[0-9]+$/.test(seed))
@@ -92,7 +92,7 @@ export async function openExistingLocal(
 export async function openLocalDirectory(options: LocalOptions, isRestoring = false): Promise<LocalStore> {
   const [{ openLocalWith }, { SettingReader }] = await Promise.all([
     import('../node/local.js'),
-    import('../environment/setting-reader.js'),
+    import('../node/environment/setting-reader.js'),
   ])
   return openLocalWith({ ...options, longDowntime: new SettingReader({}, process.env).longDowntime }, isRestoring)
 }

@@ -1,7 +1,7 @@
 /** The command `key-id`, which shows which keys are configured without revealing them. */
 import { keysOf } from '../backup/archive/settings.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { encryptionIn } from '../environment/archive-key.js'
+import { encryptionIn } from '../node/environment/archive-key.js'
 import type { Command } from './command.js'
 
 export const keyId: Command = {

@@ -1,6 +1,6 @@
 /** The command `serve`, which runs a member of a cluster without an application (serve-node.ts). */
 
-import { serveFlags, serveOptions } from '../environment/setting-table.js'
+import { serveFlags, serveOptions } from '../node/environment/setting-table.js'
 import type { Command } from './command.js'
 
 export const serve: Command = {

@@ -8,8 +8,8 @@
  */
 import { readFile, stat } from 'node:fs/promises'
 import { isAbsolute } from 'node:path'
-import { InvalidArgumentError, messageOf } from '../base/errors.js'
-import type { TcpClient, TcpSecurity } from '../transport/tcp/credentials.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import type { TcpClient, TcpSecurity } from '../../transport/tcp/credentials.js'
 import { certificateFiles } from './setting-table.js'
 
 export const secretFile = 'QUORATE_SECRET_FILE'

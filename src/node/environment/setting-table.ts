@@ -1,5 +1,5 @@
 /** The flags of `quorate serve` with their help texts, and all variables that `open` and the commands read. */
-import { defaultLimits } from '../protocol/limits.js'
+import { defaultLimits } from '../../protocol/limits.js'
 import { taskHeapHelp } from './task-heap.js'
 
 const limit = (what: string, defaultValue: number) => `${what}, the same on all nodes; default: ${defaultValue}`

@@ -1,7 +1,7 @@
 /** Reads the encryption keys of archives and backups from the environment. They are no flag, which other users could see. */
 import { readFileSync } from 'node:fs'
-import type { EncryptionOptions } from '../base/archive-types.js'
-import { InvalidArgumentError } from '../base/errors.js'
+import type { EncryptionOptions } from '../../base/archive-types.js'
+import { InvalidArgumentError } from '../../base/errors.js'
 
 export function archiveKeysOf(environment: NodeJS.ProcessEnv): string | undefined {
   const { QUORATE_ARCHIVE_KEY: keys, QUORATE_ARCHIVE_KEY_FILE: path } = environment

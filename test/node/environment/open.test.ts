@@ -4,16 +4,16 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
-import { freeAddresses } from '../../scripts/workspace.js'
-import { roleOf } from '../../src/environment/roles.js'
-import { checkVariables } from '../../src/environment/variable-checks.js'
-import { InvalidArgumentError, type LocalStore, Node, open, openLocal } from '../../src/index.js'
-import { statusFetchHandler } from '../../src/status/index.js'
-import { MemoryNetwork } from '../../src/transport/memory.js'
-import { shell, start } from '../command/support.js'
-import { killChild } from '../support/child.js'
-import { failureOf, until } from '../support/conditions.js'
-import { withWarnings } from '../support/warnings.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
+import { InvalidArgumentError, type LocalStore, Node, open, openLocal } from '../../../src/index.js'
+import { roleOf } from '../../../src/node/environment/roles.js'
+import { checkVariables } from '../../../src/node/environment/variable-checks.js'
+import { statusFetchHandler } from '../../../src/status/index.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { shell, start } from '../../command/support.js'
+import { killChild } from '../../support/child.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { withWarnings } from '../../support/warnings.js'
 
 /** `_ID=a` stands for `QUORATE_ID=a`. */
 const envOf = (line: string) =>
@@ -115,7 +115,7 @@ describe('open', () => {
   })
 
   it('shares the module of a transport with the commands', async () => {
-    const module = fileURLToPath(new URL('../../examples/websocket/transport.js', import.meta.url))
+    const module = fileURLToPath(new URL('../../../examples/websocket/transport.js', import.meta.url))
     const [a, b] = (await freeAddresses(2)).map((address) => `ws://${address}`)
     await using store = await open({ location, env: envOf(`_BOOTSTRAP=a=${a} _TRANSPORT=${module}`) })
     expect(store instanceof Node && store.status().thread).to.equal(true)

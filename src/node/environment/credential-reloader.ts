@@ -9,11 +9,11 @@
  * 4. Unusable credentials of the node do not delay a change of its clients, nor the other way round.
  */
 import { isDeepStrictEqual } from 'node:util'
-import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
-import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { readCertificateSet, type TcpCertificates } from '../transport/tcp/certificate-set.js'
-import type { TcpSecurity } from '../transport/tcp/credentials.js'
-import { type TcpOptions, type TcpTransport, tcp } from '../transport/tcp.js'
+import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
+import { type Runtime, systemRuntime } from '../../base/runtime.js'
+import { readCertificateSet, type TcpCertificates } from '../../transport/tcp/certificate-set.js'
+import type { TcpSecurity } from '../../transport/tcp/credentials.js'
+import { type TcpOptions, type TcpTransport, tcp } from '../../transport/tcp.js'
 import { CredentialFiles, clientsFile, type FileContents, secretFile } from './credential-files.js'
 
 const pollIntervalMs = 500

@@ -1,12 +1,12 @@
 /** `open` and its types. The code that reads the environment (open-configured.ts) is loaded on demand. */
 
-import { detached } from '../base/detached.js'
-import { onDemand } from '../base/on-demand.js'
-import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
-import { absoluteSetting, withAbsoluteArchive } from '../node/absolute-paths.js'
-import { openWithin } from '../node/lifecycle.js'
-import { nodeShapes } from '../node/option-shapes.js'
-import { recordServers } from '../node/server-traffic.js'
+import { detached } from '../../base/detached.js'
+import { onDemand } from '../../base/on-demand.js'
+import { checkSurplus, noOptions, takeOptions } from '../../base/options/options.js'
+import { absoluteSetting, withAbsoluteArchive } from '../absolute-paths.js'
+import { openWithin } from '../lifecycle.js'
+import { nodeShapes } from '../option-shapes.js'
+import { recordServers } from '../server-traffic.js'
 import type { OpenOptions, Quorate } from './types.js'
 
 // A shutdown must know the requests that began before the store had opened.

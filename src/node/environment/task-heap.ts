@@ -1,6 +1,6 @@
 /** Parses `--task-heap`, which `run` and `serve` share. */
-import { InvalidArgumentError } from '../base/errors.js'
-import { minTaskHeapBytes } from '../mapreduce/api/limits.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { minTaskHeapBytes } from '../../mapreduce/api/limits.js'
 
 export const taskHeapHelp =
   'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M, if memory allows'

@@ -3,8 +3,8 @@
  *
  * Invariant: a process that may be meant for a cluster never gets a local store, whose locks would exclude nobody.
  */
-import { InvalidArgumentError } from '../base/errors.js'
-import { isProductionIn } from '../node/open-node.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { isProductionIn } from '../open-node.js'
 import { credentialVariables, type ServeOption, serveOptions, variableOf } from './setting-table.js'
 
 export type StoreRole = 'local' | 'member' | 'client'

@@ -1,8 +1,9 @@
 /** The options and the result of `open`. */
-import type { Node } from '../node/node.js'
-import type { DataOptions, MemberOptions, OpeningOptions } from '../node/options.js'
-import type { TransportFactory } from '../transport/module.js'
-import type { Address, Transport } from '../transport/transport.js'
+
+import type { TransportFactory } from '../../transport/module.js'
+import type { Address, Transport } from '../../transport/transport.js'
+import type { Node } from '../node.js'
+import type { DataOptions, MemberOptions, OpeningOptions } from '../options.js'
 
 /** What `open` and the commands pass to the function that creates a transport. A client gets neither address. */
 export interface TransportSettings {

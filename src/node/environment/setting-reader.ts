@@ -3,8 +3,8 @@
  *
  * Invariant: a flag overrides its variable, and an error names the one that was used.
  */
-import { InvalidArgumentError } from '../base/errors.js'
-import { parseAddress } from '../transport/tcp/options.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { parseAddress } from '../../transport/tcp/options.js'
 import { archiveKeysOf } from './archive-key.js'
 import { type ServeOption, variableOf } from './setting-table.js'
 import type { OpenOptions } from './types.js'

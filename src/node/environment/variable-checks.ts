@@ -6,9 +6,9 @@
  *    its source is missing, and treating that as unset would end backups or authentication.
  * 2. No error repeats a value, which may be a secret.
  */
-import { InvalidArgumentError } from '../base/errors.js'
-import { likelyName } from '../base/options/messages.js'
-import { refuseShellSyntax } from '../base/options/options.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { likelyName } from '../../base/options/messages.js'
+import { refuseShellSyntax } from '../../base/options/options.js'
 import { knownVariables, mayBeEmpty, pathVariables } from './setting-table.js'
 
 /** Throws InvalidArgumentError if a variable is empty, unexpanded or misspelled. */
