@@ -35,7 +35,7 @@ const allExcept = (list) => (/** @type {string} */ file) => !isListed(list, file
  */
 const rules = [
   [
-    /^src\/(?:raft|kv|engine|shard|cluster|snapshot|backup|transport|node)\//,
+    /^src\/(?:raft|protocol|kv|view|engine|shard|cluster|snapshot|backup|transport|node(?!\/environment))\//,
     allExcept([...jobs, 'spark/', 'status/page', 'status/prometheus', ...manuals]),
   ],
   [/^src\/mapreduce\/(?:coordinator|record|worker)\//, only([...product, ...jobs])],

@@ -70,7 +70,7 @@ const runtime = [
   'base/options/realms',
   'base/signals',
   'command/small-job',
-  'engine/storage/directory/data-directory',
+  'engine/directory/data-directory',
   'engine/storage/log/log-store',
   'engine/storage/log/log-thread',
   'engine/storage/state/state-store',

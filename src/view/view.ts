@@ -1,6 +1,6 @@
 /**
  * View gives typed access to the keys with a prefix: keys are strings or arrays of parts, and values pass through a
- * codec. Its parts are in views/.
+ * codec.
  *
  * Invariants:
  * 1. A view without indexes only translates keys and values. Every call that the store has too delegates to that call,

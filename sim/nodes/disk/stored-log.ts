@@ -5,7 +5,7 @@
  * Invariant: a log is changed only after a power failure, when no write is in flight or cached.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { cleanupKey } from '../../../src/engine/directory/raft-log.js'
+import { cleanupKey } from '../../../src/engine/migrations/migrate-log.js'
 import { decodeLineage, encodeLineage, lineageKey } from '../../../src/engine/old-copies/own-lineage.js'
 import { type Anchor, readAnchor } from '../../../src/engine/storage/log/anchor.js'
 import { bytesOf, findFrames } from '../../../src/engine/storage/log/frames.js'

@@ -21,6 +21,7 @@ import { type CallLimit, workOf } from '../../base/store-work.js'
 import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
+import { fingerprintOf } from '../../protocol/entries/commit-step.js'
 import { formatInteger, isInteger, parseInteger } from '../../protocol/entries/integer.js'
 import { contains, keepExpiry, maxRanges, type TextRange } from '../../protocol/keys/footprint.js'
 import type { WriteLimits } from '../../protocol/limits.js'
@@ -43,7 +44,7 @@ import type {
   Remaining,
   TransactionBackend,
 } from './backend.js'
-import { copyEntry, fingerprintOf, PredictedEntry } from './prediction.js'
+import { copyEntry, PredictedEntry } from './prediction.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
 interface ScannedRange {

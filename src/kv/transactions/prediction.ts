@@ -4,11 +4,8 @@
  *
  * Invariant: the revision of a predicted entry is assigned by the commit. A run that asks for it never commits.
  */
-import { createHash } from 'node:crypto'
-import { toLatin1 } from '../../base/bytes.js'
 import type { KeyValue } from '../kv.js'
 
-const digestBytes = 32
 const pending = Symbol('pending revision')
 type MaybePredicted = { readonly [pending]?: PredictedEntry }
 
@@ -19,12 +16,6 @@ const revisionProperty = {
   get(this: MaybePredicted) {
     return this[pending]!.revision
   },
-}
-
-/** Identifies the content of a key in at most `maxFingerprintBytes` Latin-1 characters. */
-export function fingerprintOf({ version, value }: { readonly version: number; readonly value: Uint8Array }): string {
-  if (value.length <= digestBytes) return `${version}=${toLatin1(value)}`
-  return `${version}#${toLatin1(createHash('sha256').update(value).digest())}`
 }
 
 /**

@@ -5,7 +5,7 @@
  *
  * Invariant: a step that `readStep` accepts can be applied to any state.
  */
-
+import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
@@ -329,4 +329,12 @@ export function readList<Item>(reader: Reader, minBytes: number, readItem: () =>
 
 function malformed(message: string): CorruptionError {
   return new CorruptionError(message, 'MALFORMED')
+}
+
+const digestBytes = 32
+
+/** Identifies the content of a key in at most `maxFingerprintBytes` Latin-1 characters. */
+export function fingerprintOf({ version, value }: { readonly version: number; readonly value: Uint8Array }): string {
+  if (value.length <= digestBytes) return `${version}=${toLatin1(value)}`
+  return `${version}#${toLatin1(createHash('sha256').update(value).digest())}`
 }

@@ -12,10 +12,10 @@
 
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
-import { fingerprintOf } from '../../../kv/transactions/prediction.js'
 import { type CommandResult, CommandStatus } from '../../../protocol/entries/command.js'
 import {
   type CommitStep,
+  fingerprintOf,
   type PrepareStep,
   readStep,
   recoveryDelayMs,
