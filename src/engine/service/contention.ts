@@ -11,7 +11,6 @@
  * 4. Every wait and the memory of all reservations are limited.
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Reservation, Reservations } from '../../kv/calls/reservations.js'
 import type { Access, Ticket } from '../../protocol/keys/footprint.js'
 import {
   type ReservationRequest,
@@ -22,6 +21,7 @@ import {
 import type { Lock } from '../machine/transactions/key-locks.js'
 import type { ServedReplica } from '../served-replica.js'
 import { readOrReport } from '../served-replica.js'
+import { type Reservation, Reservations } from './reservations.js'
 
 /** How long a request waits for a lock before its client has to send it again. It is well below a request's timeout. */
 const maxLockWaitMs = 250

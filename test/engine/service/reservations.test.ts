@@ -1,6 +1,6 @@
 /** Reservations are granted in the order of their tickets, as soon as no earlier conflicting reservation is left. */
 import { expect } from 'chai'
-import { type Reservation, Reservations } from '../../../src/kv/calls/reservations.js'
+import { type Reservation, Reservations } from '../../../src/engine/service/reservations.js'
 import { type Access, accessOf, contains } from '../../../src/protocol/keys/footprint.js'
 import { SimulatedRuntime } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
