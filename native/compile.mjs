@@ -1,25 +1,23 @@
 /**
- * Compiles quorate's build of classic-level from the installed package's source and `changes.mjs`, into `dist/native`.
+ * Compiles quorate's build of classic-level from the installed package's source and `patches/`, into `dist/native`.
  * It needs only a C++23 compiler: `$CXX` or `c++` for this machine, and `zig` for the binaries that the package ships.
  *
  * Invariants:
  * 1. The installed classic-level is only read, so an application's own use of it is not affected.
  * 2. A binary appears atomically, and only after a complete build. A running process keeps the one that it has loaded.
+ * 3. Every line of a patch has to match the source, so a new classic-level cannot drop a change.
+ * 4. No patch affects the format of a file, so the stock binary can take this one's place at any start.
  */
 import { execFile } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { readFileSync } from 'node:fs'
-import { cp, mkdir, mkdtemp, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
+import { readdirSync, readFileSync } from 'node:fs'
+import { cp, mkdir, mkdtemp, readFile, rename, rm, writeFile } from 'node:fs/promises'
 import { createRequire } from 'node:module'
 import { availableParallelism, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
-import { changes } from './changes.mjs'
-import { leveldb } from './edits.mjs'
-import { fullDiskChanges } from './full-disk.mjs'
-import { pacingChanges } from './pacing.mjs'
-import { smallPageChanges } from './small-pages.mjs'
+import { applyPatch, parsePatch } from 'diff'
 
 /** @typedef {{ define: string, snappy: string, link: string[] }} System */
 
@@ -39,10 +37,21 @@ const systems = {
   darwin: { define: 'OS_MACOSX', snappy: 'mac', link: ['-bundle', '-undefined', 'dynamic_lookup'] },
 }
 
+/** A patch is malformed or does not apply. Unlike a missing compiler, that is wrong on every machine. */
+export class PatchError extends Error {}
+
+const leveldb = 'deps/leveldb/leveldb-1.20'
 const here = fileURLToPath(new URL('.', import.meta.url))
 const output = join(here, '../dist/native')
 /** @param {string} name @param {string} from */
 const directoryOf = (name, from) => dirname(createRequire(join(from, 'any.js')).resolve(`${name}/package.json`))
+/** @param {string} directory @param {RegExp} pattern */
+const filesIn = (directory, pattern) =>
+  readdirSync(directory)
+    .filter((name) => pattern.test(name))
+    .sort()
+    .map((name) => join(directory, name))
+const patchFiles = () => filesIn(join(here, 'patches'), /\.patch$/)
 
 /** The name of this machine's binary. `src/engine/storage/leveldb/binding.ts` looks for the same name. */
 export function hostTarget() {
@@ -69,7 +78,7 @@ export async function compile({ target, force = false, flags = [], signal } = {}
   const original = directoryOf('classic-level', here)
   const binary = join(output, `${name}.node`)
   const stampFile = join(output, `${name}.stamp`)
-  const inputs = [join(original, 'package.json'), ...(await readdir(here)).sort().map((name) => join(here, name))]
+  const inputs = [join(original, 'package.json'), ...filesIn(here, /\.(?:h|mjs)$/), ...patchFiles()]
   const hash = createHash('sha256')
   for (const path of inputs) hash.update(await readFile(path))
   const digest = hash.digest('hex')
@@ -82,7 +91,7 @@ export async function compile({ target, force = false, flags = [], signal } = {}
   const work = await mkdtemp(join(tmpdir(), 'quorate-compile-'))
   const partial = `${binary}.${process.pid}.partial`
   try {
-    await copyChanged(original, work)
+    await copyPatched(original, work)
     const run = (/** @type {string[]} */ args) => runCompiler(compiler, args, { cwd: work, signal })
     const objects = await compileSources(await sourcesOf(original, name), flagsFor(system, original), run)
     await run([...system.link, '-o', partial, ...objects])
@@ -96,13 +105,30 @@ export async function compile({ target, force = false, flags = [], signal } = {}
   }
 }
 
-/** @param {string} original @param {string} work */
-async function copyChanged(original, work) {
+/**
+ * Copies the source of classic-level into `work`, and applies the patches in the order of their names.
+ * @param {string} original
+ * @param {string} work
+ */
+export async function copyPatched(original, work) {
   for (const name of ['binding.cc', 'deps']) await cp(join(original, name), join(work, name), { recursive: true })
-  for (const { file, find, replace } of [...changes, ...fullDiskChanges, ...pacingChanges, ...smallPageChanges]) {
-    const parts = (await readFile(join(work, file), 'utf8')).split(find)
-    if (parts.length !== 2) throw new Error(`Expected ${JSON.stringify(find)} once in ${join(original, file)}`)
-    await writeFile(join(work, file), parts.join(replace))
+  for (const path of patchFiles())
+    await applyPatchFile(path, work).catch((cause) => {
+      throw new PatchError(`${path} does not apply to ${original}: ${cause.message}`, { cause })
+    })
+}
+
+/** @param {string} path @param {string} work */
+async function applyPatchFile(path, work) {
+  const diffs = parsePatch(await readFile(path, 'utf8'))
+  if (diffs.length === 0) throw new Error('it changes no file')
+  for (const diff of diffs) {
+    // As with `patch -p1`, the first directory of the name is dropped.
+    const file = diff.oldFileName?.replace(/^[^/]*\//, '')
+    if (file === undefined || diff.hunks.length === 0) throw new Error('a file name or its changes are missing')
+    const patched = applyPatch(await readFile(join(work, file), 'utf8'), diff, { fuzzFactor: 0 })
+    if (patched === false) throw new Error(`${file} lacks the lines that the patch expects`)
+    await writeFile(join(work, file), patched)
   }
 }
 
@@ -190,7 +216,7 @@ async function licensesOf(original) {
     'napi-macros': join(directoryOf('napi-macros', original), 'LICENSE'),
     'Node-API headers': join(directoryOf('node-api-headers', here), 'LICENSE'),
   }
-  let text = 'The binaries in this directory contain the following software, changed by the scripts in native/.\n'
+  let text = 'The binaries in this directory contain the following software, changed by native/patches.\n'
   for (const [name, path] of Object.entries(files)) text += `\n===== ${name} =====\n\n${await readFile(path, 'utf8')}`
   return text
 }

@@ -1,4 +1,5 @@
-// Pacer spreads the compactions of one database over the writes that cause them. pacing.mjs connects it to LevelDB.
+// Pacer spreads the compactions of one database over the writes that cause them. patches/12-pacing.patch connects it
+// to LevelDB.
 //
 // Invariants:
 // 1. The pace rises with the backlog, so it settles at the write amplification of any size of database.

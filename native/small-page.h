@@ -1,5 +1,5 @@
 // Reads the start of a range with a bounded effort, for a caller that must not block. It is a part of db_impl.cc, and
-// small-pages.mjs connects it to the addon.
+// patches/14-small-pages.patch connects it to the addon.
 //
 // Invariants:
 // 1. The entries are the first ones of the range, in the state after one whole batch. The read registers no snapshot,

@@ -7,7 +7,7 @@
  */
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { compile, hostTarget, shippedTargets } from '../native/compile.mjs'
+import { compile, hostTarget, PatchError, shippedTargets } from '../native/compile.mjs'
 import { unportableRequirements } from './binary-requirements.mjs'
 
 const [mode] = process.argv.slice(2)
@@ -23,8 +23,10 @@ if (mode === '--publish' || (mode === '--pack' && spawnSync('zig', ['version']).
 else
   await compile().then(
     (binary) => mode === '--pack' && warnOfHostBinary(binary),
-    (error) =>
+    (error) => {
+      if (error instanceof PatchError) throw error
       console.error(
         `Members and local stores will open only with QUORATE_LEVELDB=stock, or after "npx quorate compile". ${error.message}`,
-      ),
+      )
+    },
   )

@@ -32,7 +32,7 @@ export function fitOptions(
   }
 }
 
-/** `reservesSpace` says that a batch which does not fit fails without effect (native/full-disk.mjs). */
+/** `reservesSpace` says that a batch which does not fit fails without effect (see `isUnwritten`). */
 export function fitDatabase(
   database: Database,
   options: DatabaseOptions,

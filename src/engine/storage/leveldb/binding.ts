@@ -1,5 +1,5 @@
 /**
- * Loads LevelDB's binary: quorate's own build of classic-level (native/changes.mjs), or the stock one. Both read and
+ * Loads LevelDB's binary: quorate's own build of classic-level (native/patches), or the stock one. Both read and
  * write the same files.
  *
  * Invariants:

@@ -17,7 +17,8 @@ export interface CheckpointDisk {
   linkTable(table: number): Promise<boolean>
   /**
    * Copies the new bytes of a log file to the checkpoint, up to the size that it has between two writes, because a write
-   * that fails is cut off again (native/full-disk.mjs). Resolves to false if the file no longer exists.
+   * that fails is cut off again (native/patches/09-full-disk-records.patch). Resolves to false if the file no longer
+   * exists.
    */
   copyLog(log: number, betweenWrites: PauseWrites): Promise<boolean>
   /** Turns the files that `listFiles` last returned into a database. */

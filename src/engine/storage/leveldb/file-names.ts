@@ -18,5 +18,8 @@ export function ignoreMissing(error: unknown): undefined {
   if (!isMissing(error)) throw error
 }
 
-/** Whether a batch failed for lack of space before any of it was written (native/full-disk.mjs). It may be repeated. */
+/**
+ * Whether a batch failed for lack of space before any of it was written (native/patches/09-full-disk-records.patch). It
+ * may be repeated.
+ */
 export const isUnwritten = (error: unknown): boolean => /\.log: nothing was written: [^/]*$/.test(String(error))

@@ -205,7 +205,7 @@ export class Level {
   }
 }
 
-/** Splits the buffer of quorate's build (native/changes.mjs) into entries, which are views of it. */
+/** Splits the buffer of quorate's build (native/patches/07-addon-buffers.patch) into entries, which are views of it. */
 function toEntries(page: Entry[] | Buffer): Entry[] {
   if (Array.isArray(page)) return page
   const entries: Entry[] = []

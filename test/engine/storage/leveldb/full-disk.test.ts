@@ -1,4 +1,4 @@
-/** Tests that quorate's build of LevelDB continues after a full disk (native/full-disk.mjs). */
+/** Tests that quorate's build of LevelDB continues after a full disk (native/patches). */
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,4 +1,4 @@
-/** Tests what may happen to a LevelDB while a requested compaction runs (native/changes.mjs). */
+/** Tests what may happen to a LevelDB while a requested compaction runs (native/patches). */
 import { randomBytes } from 'node:crypto'
 import { readdirSync } from 'node:fs'
 import { setImmediate } from 'node:timers/promises'
