@@ -48,7 +48,7 @@ function megabytes(bytes: number): string {
 
 interface Cluster {
   readonly members: Map<string, ChildHandle>
-  readonly client: Node
+  readonly store: Node
 }
 
 async function openCluster(workspace: Workspace): Promise<Cluster> {
@@ -61,7 +61,7 @@ async function openCluster(workspace: Workspace): Promise<Cluster> {
     members.set(id, await workspace.fork(id, new URL('./node-process.js', import.meta.url), { argument }))
   }
   await Promise.all(ids.map(open))
-  return { members, client: await openNode({ role: 'client', transport: tcp(), seeds: addresses }) }
+  return { members, store: await openNode({ role: 'client', transport: tcp(), seeds: addresses }) }
 }
 
 /** Polls the live nodes until every group has a leader, and returns the leaders by group. */
@@ -107,14 +107,14 @@ async function load(kv: Node['kv'], corpus: Corpus): Promise<string> {
 
 /** Runs a job over all documents and prints its progress. The job writes its result to the store under `prefix`. */
 async function runJob(
-  client: Node,
+  store: Node,
   job: string,
   prefix: string,
   signal: AbortSignal,
   onEvent: (event: JobEvent) => Promise<void>,
 ): Promise<void> {
   const startedMs = performance.now()
-  const handle = client.mapReduce({
+  const handle = store.mapReduce({
     job,
     input: fromKv({ prefix: documentPrefix }),
     output: toKv({ prefix }),
@@ -210,25 +210,25 @@ async function run(workspace: Workspace): Promise<void> {
       ? collectPaths(paths)
       : collectDocumentation(fileURLToPath(new URL('../../../node_modules', import.meta.url))),
   ])
-  const { client } = cluster
+  const { store } = cluster
   try {
     log(describeLeaders(await findLeaders(cluster)))
     log(
       `${corpus.files} files, ${megabytes(corpus.bytes)} of text; ${corpus.splitFiles.length} large files split, ${corpus.skipped.length} skipped`,
     )
     for (const line of corpus.skipped.slice(0, 10)) log(`  skipped ${line}`)
-    const throughput = await load(client.kv, corpus)
+    const throughput = await load(store.kv, corpus)
     log(`loaded ${throughput}`)
 
-    const probe = new WriteProbe(client.kv, probeWriters)
+    const probe = new WriteProbe(store.kv, probeWriters)
     const killer = new Killer(cluster, probe)
     let summary: ProbeSummary | undefined
-    await client.lock('demo').run(async ({ token, signal }) => {
+    await store.lock('demo').run(async ({ token, signal }) => {
       log(`lock "demo" acquired, fencing token ${token}; ${probeWriters} writers are now writing continuously`)
       probe.start()
       const onEvent = (event: JobEvent) => killer.onEvent(event)
-      await runJob(client, 'word-count', countsPrefix, signal, onEvent)
-      await runJob(client, 'inverted-index', indexPrefix, signal, onEvent)
+      await runJob(store, 'word-count', countsPrefix, signal, onEvent)
+      await runJob(store, 'inverted-index', indexPrefix, signal, onEvent)
       await killer.recovered
       summary = await probe.stop()
     })
@@ -240,7 +240,7 @@ async function run(workspace: Workspace): Promise<void> {
       `the kill stalled writes for ${stallMs.toFixed(0)} ms (slowest write before it: ${baselineMs.toFixed(0)} ms); ${writes} writes, none lost, none applied twice`,
     )
 
-    const results = await readResults(client.kv)
+    const results = await readResults(store.kv)
     showResults(results)
     log(`load: ${throughput}`)
     const mismatches = differences(results, countSequentially(corpus.documents, documentPrefix))
@@ -249,7 +249,7 @@ async function run(workspace: Workspace): Promise<void> {
       `verified: ${results.counts.size} counts and ${results.index.size} index entries equal a plain sequential count`,
     )
   } finally {
-    await client.close()
+    await store.close()
   }
 }
 

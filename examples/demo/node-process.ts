@@ -16,7 +16,7 @@ export interface ReplicaStatus {
 }
 
 const { id, location, nodes } = childArgument<NodeArgument>()
-const node = await openNode({
+const store = await openNode({
   id,
   location,
   transport: tcp({ listen: nodes.find((each) => each.id === id)!.address }),
@@ -27,6 +27,6 @@ const node = await openNode({
   },
 })
 
-const status = (): ReplicaStatus[] => node.status().groups.map(({ group, role, term }) => ({ group, role, term }))
+const status = (): ReplicaStatus[] => store.status().groups.map(({ group, role, term }) => ({ group, role, term }))
 
-serve({ status }, () => node.close())
+serve({ status }, () => store.close())

@@ -50,7 +50,7 @@ class PageWriter extends MarkdownThemeContext {
     return page(
       'API reference',
       source,
-      `Each entry point has a page, which also describes its interfaces and types. The methods of \`node.kv\` are
+      `Each entry point has a page, which also describes its interfaces and types. The methods of \`store.kv\` are
 those of [\`Store\`](quorate.md#interface-store) and [\`KV\`](quorate.md#interface-kv). There are separate
 references of [options](../options.md), [commands](../commands.md) and [metrics](../metrics.md).`,
       table(['entry point', 'functions and classes'], rows),

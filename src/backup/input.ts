@@ -36,7 +36,7 @@ export type BackupInput = string | (() => AsyncIterable<Uint8Array>)
  * @example
  * import { createReadStream } from 'node:fs'
  *
- * await node.cluster.restore(createReadStream('./backup'))
+ * await store.cluster.restore(createReadStream('./backup'))
  */
 export type RestoreInput = BackupInput | AsyncIterable<Uint8Array> | RestoreSource
 

@@ -1,5 +1,5 @@
 /**
- * Administration implements `node.cluster`, the operator's interface: listing, removing, replacing and draining nodes,
+ * Administration implements `store.cluster`, the operator's interface: listing, removing, replacing and draining nodes,
  * moving shards, adding and removing groups, transferring leadership, checking replicas, and backup and
  * restore.
  *
@@ -132,7 +132,7 @@ const stopTimeoutMs = 600_000
 const maxRequestIdLength = 64
 
 /**
- * Cluster administration, available as `node.cluster` on members and clients. Unless a method says otherwise,
+ * Cluster administration, available as `store.cluster` on members and clients. Unless a method says otherwise,
  * `timeoutMs` defaults to the node's `requestTimeoutMs`, and an aborted `signal` rejects the call with its reason.
  */
 export class Administration {
@@ -154,7 +154,7 @@ export class Administration {
    * Returns the nodes of the cluster, according to this node's copy of the cluster map, which may be slightly stale.
    *
    * @example
-   * for (const { id, address } of node.cluster.nodes()) console.log(id, address)
+   * for (const { id, address } of store.cluster.nodes()) console.log(id, address)
    */
   nodes(): readonly ClusterNode[] {
     return this.#options.router.currentNodes()
@@ -179,7 +179,7 @@ export class Administration {
    * groups without a majority. Nothing was changed. `force` skips this check.
    * @throws UnavailableError if a majority of the meta group cannot be reached in time.
    * @example
-   * await node.cluster.remove('c')
+   * await store.cluster.remove('c')
    */
   async remove(nodeId: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
@@ -194,7 +194,7 @@ export class Administration {
    * @throws RefusedError `QUORUM_AT_RISK` as for `remove`.
    * @throws UnavailableError as for `remove`.
    * @example
-   * await node.cluster.replace('c', 'd')
+   * await store.cluster.replace('c', 'd')
    */
   async replace(nodeId: NodeId, replacement: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
@@ -240,7 +240,7 @@ export class Administration {
    * @throws UnavailableError `TIMEOUT` with `wait`, if it is not safe within `timeoutMs`. The message has the reasons.
    * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
    * @example
-   * const { isSafe, reasons } = await node.cluster.checkStop('c')
+   * const { isSafe, reasons } = await store.cluster.checkStop('c')
    * if (!isSafe) console.log(reasons)
    */
   async checkStop(nodeId: NodeId, options?: CheckStopOptions): Promise<StopCheck> {
@@ -265,7 +265,7 @@ export class Administration {
    * @throws InvalidArgumentError if the shard or the group does not exist.
    * @throws UnavailableError if the move takes too long, or if another request redirects the shard meanwhile.
    * @example
-   * await node.cluster.moveShard((await node.cluster.explain('order 7')).shard, 2)
+   * await store.cluster.moveShard((await store.cluster.explain('order 7')).shard, 2)
    */
   async moveShard(shard: number, group: number, options?: WaitOptions): Promise<void> {
     checkArgument('shard', shard, number)
@@ -306,7 +306,7 @@ export class Administration {
    * @throws UnavailableError as for `remove`.
    * @example
    * const requestId = crypto.randomUUID()
-   * await node.cluster.addGroup({ requestId }).catch(() => node.cluster.addGroup({ requestId }))
+   * await store.cluster.addGroup({ requestId }).catch(() => store.cluster.addGroup({ requestId }))
    */
   async addGroup(options?: AddGroupOptions): Promise<number> {
     const { runtime, keeper } = this.#options
@@ -333,7 +333,7 @@ export class Administration {
    * @throws InvalidArgumentError if the group never existed, or is the last one.
    * @throws UnavailableError as for `remove`.
    * @example
-   * await node.cluster.removeGroup(2)
+   * await store.cluster.removeGroup(2)
    */
   async removeGroup(group: number, options?: WaitOptions): Promise<void> {
     checkArgument('group', group, number)
@@ -365,7 +365,7 @@ export class Administration {
    * @throws RefusedError `QUORUM_AT_RISK` as for `remove`.
    * @throws UnavailableError as for `remove`.
    * @example
-   * await node.cluster.drain('c')
+   * await store.cluster.drain('c')
    */
   async drain(nodeId: NodeId, options?: RemoveNodeOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
@@ -379,7 +379,7 @@ export class Administration {
    * @throws InvalidArgumentError if the node does not exist.
    * @throws UnavailableError as for `remove`.
    * @example
-   * await node.cluster.undrain('c')
+   * await store.cluster.undrain('c')
    */
   async undrain(nodeId: NodeId, options?: WaitOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
@@ -400,7 +400,7 @@ export class Administration {
    *
    * @throws UnavailableError if the group has no leader within the timeout.
    * @example
-   * const { shard, group, leader } = await node.cluster.explain('order 7')
+   * const { shard, group, leader } = await store.cluster.explain('order 7')
    */
   async explain(key: KeyLike, options?: WaitOptions): Promise<KeyPlace> {
     const wait = checkOptions(waitShape, options)
@@ -433,7 +433,7 @@ export class Administration {
    *
    * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
    * @example
-   * const largest = (await node.cluster.shards()).toSorted((a, b) => (b.bytes ?? 0) - (a.bytes ?? 0))[0]
+   * const largest = (await store.cluster.shards()).toSorted((a, b) => (b.bytes ?? 0) - (a.bytes ?? 0))[0]
    */
   async shards(options?: WaitOptions): Promise<readonly ShardInfo[]> {
     const { router, keeper } = this.#options
@@ -471,8 +471,8 @@ export class Administration {
    * from the nodes that drove them, and are missing for nodes that do not respond within `timeoutMs` (default: 1,000).
    *
    * @example
-   * const { shard } = await node.cluster.explain('order 7')
-   * console.log((await node.cluster.moves()).filter((move) => move.shard === shard && move.outcome === 'moved'))
+   * const { shard } = await store.cluster.explain('order 7')
+   * console.log((await store.cluster.moves()).filter((move) => move.shard === shard && move.outcome === 'moved'))
    */
   async moves(options?: WaitOptions): Promise<readonly MoveReport[]> {
     const { router, keeper } = this.#options
@@ -530,7 +530,7 @@ export class Administration {
    * @example
    * import { createWriteStream } from 'node:fs'
    *
-   * await node.cluster.backup(createWriteStream('./backup', { flush: true }))
+   * await store.cluster.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options?: BackupOptions): Promise<BackupProgress> {
     const checked = checkOptions(backupShapes.backup, options)
@@ -569,7 +569,7 @@ export class Administration {
    * changed in these cases.
    * @throws UnavailableError if a group has no leader for too long.
    * @example
-   * await node.cluster.restore('./backup')
+   * await store.cluster.restore('./backup')
    */
   async restore(input: RestoreInput, options?: RestoreOptions): Promise<RestoreSummary> {
     const source = this.#environment?.completeInput(input) ?? input
@@ -588,7 +588,7 @@ export class Administration {
    * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`.
    * @example
-   * const { outcome, groups } = await node.cluster.check({ onProgress: ({ fraction }) => console.log(fraction) })
+   * const { outcome, groups } = await store.cluster.check({ onProgress: ({ fraction }) => console.log(fraction) })
    */
   async check(options?: CheckOptions): Promise<CheckReport> {
     return this.#options.checks.check(checkOptions(clusterShapes.check, options))
@@ -600,7 +600,7 @@ export class Administration {
    * @throws InvalidArgumentError if the group does not exist, or if the node is not one of its voters.
    * @throws UnavailableError if the transfer does not complete in time.
    * @example
-   * await node.cluster.transfer(1, 'b')
+   * await store.cluster.transfer(1, 'b')
    */
   async transfer(group: number, to: NodeId, options?: WaitOptions): Promise<void> {
     const { router, requestTimeoutMs } = this.#options

@@ -80,13 +80,13 @@ interface PrivateLevelApi {
 }
 
 /**
- * An abstract-level database on `node.kv` of a cluster, or on the `kv` of a local store. It opens automatically, and
+ * An abstract-level database on the `kv` of a cluster or of a local store. It opens automatically, and
  * can be reopened after it is closed. Its operations reject with `LevelError`.
  *
  * @example
  * import { QuorateLevel } from 'quorate/level'
  *
- * const db = new QuorateLevel<string, unknown>(node.kv, { prefix: '{orders}', valueEncoding: 'json' })
+ * const db = new QuorateLevel<string, unknown>(store.kv, { prefix: '{orders}', valueEncoding: 'json' })
  * const paid = db.sublevel('paid', { valueEncoding: 'json' })
  * await db.batch([
  *   { type: 'put', key: '7', value: { total: 30 } },

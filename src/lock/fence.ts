@@ -28,9 +28,9 @@ export interface TokenFence {
  * @example
  * import { writeFile } from 'node:fs/promises'
  *
- * const fence = createFence(node.kv, 'report file')
- * await node.lock('report').run(async ({ token }) => {
- *   const report = `${await node.kv.count({ prefix: 'orders/' })} orders`
+ * const fence = createFence(store.kv, 'report file')
+ * await store.lock('report').run(async ({ token }) => {
+ *   const report = `${await store.kv.count({ prefix: 'orders/' })} orders`
  *   await fence.check(token)
  *   await writeFile('report.txt', report)
  * })

@@ -60,7 +60,7 @@ const defaultCloseTimeoutMs = 2_000
  * @throws InvalidArgumentError if an option is invalid.
  *
  * @example
- * await using locks = createLocks(node.kv)
+ * await using locks = createLocks(store.kv)
  * const handle = await locks.acquire('{report}', { timeoutMs: 5000 })
  * try {
  *   await handle.put('{report}/state', 'written')

@@ -111,7 +111,7 @@ async function guardEarlierIndexes(store: LocalStore, engine: LocalEngine): Prom
 
 /** An open store without replication. Create one with `openLocal`. */
 export class LocalStore extends EventEmitter<LocalEvents> {
-  /** The key-value store, with the same interface as `node.kv`. */
+  /** The key-value store, with the same interface as a node's. */
   readonly kv: Store
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks

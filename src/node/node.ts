@@ -103,7 +103,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * @example
    * import { writeFile } from 'node:fs/promises'
    *
-   * await node.lock('report').run(({ token, signal }) => writeFile(`report-${token}.txt`, 'All is well', { signal }))
+   * await store.lock('report').run(({ token, signal }) => writeFile(`report-${token}.txt`, 'All is well', { signal }))
    */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
@@ -115,7 +115,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * @throws InvalidArgumentError if an option is invalid. Later errors reject `result()`: JobFailedError,
    * JobCancelledError or OutputExistsError.
    * @example
-   * const job = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toArray() })
+   * const job = store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toArray() })
    * const { output } = await job.result()
    */
   mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
@@ -132,8 +132,8 @@ export class Node extends EventEmitter<NodeEvents> {
    * @throws InvalidArgumentError if `jobId` is not a valid job id. If no such job exists, `result()` rejects with the
    * code `UNKNOWN_JOB`.
    * @example
-   * const { jobId } = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
-   * const { stats } = await node.job(jobId).result()
+   * const { jobId } = store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
+   * const { stats } = await store.job(jobId).result()
    */
   job(jobId: string): JobHandle {
     return this.#parts.runner.job(jobId)
@@ -144,7 +144,7 @@ export class Node extends EventEmitter<NodeEvents> {
    *
    * @throws UnavailableError `TIMEOUT` if one of its reads of the store takes longer than `timeoutMs`.
    * @example
-   * for (const { jobId, state } of await node.jobs()) if (state === 'running') await node.job(jobId).cancel()
+   * for (const { jobId, state } of await store.jobs()) if (state === 'running') await store.job(jobId).cancel()
    */
   jobs(options?: WaitOptions): Promise<JobSummary[]> {
     return this.#parts.runner.jobs(options)
@@ -155,7 +155,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * other nodes.
    *
    * @example
-   * const { state, problems } = node.status()
+   * const { state, problems } = store.status()
    */
   status(): NodeStatus {
     return this.#parts.health.status()
@@ -167,7 +167,7 @@ export class Node extends EventEmitter<NodeEvents> {
    *
    * @throws RefusedError `NOT_ALLOWED` if this is a client that is restricted to a key prefix.
    * @example
-   * const { problems } = await node.clusterStatus()
+   * const { problems } = await store.clusterStatus()
    */
   async clusterStatus(options?: WaitOptions): Promise<ClusterStatus> {
     return this.#parts.clusterStatus(checkOptions(waitShape, options))
@@ -182,7 +182,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`, with a message that says what is missing. ClosedError if the
    * node is closed or the whole node has failed. The signal's reason if `signal` aborts.
    * @example
-   * await node.ready({ timeoutMs: 30_000 })
+   * await store.ready({ timeoutMs: 30_000 })
    */
   async ready(rawOptions?: WaitOptions): Promise<void> {
     const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(waitShape, rawOptions)
@@ -236,7 +236,7 @@ export class Node extends EventEmitter<NodeEvents> {
    *
    * @throws InvalidArgumentError if an option is invalid. Otherwise it rejects as `close` does.
    * @example
-   * process.once('SIGTERM', () => node.shutdown({ timeoutMs: 10_000 }))
+   * process.once('SIGTERM', () => store.shutdown({ timeoutMs: 10_000 }))
    */
   async shutdown(options?: ShutdownOptions): Promise<ShutdownResult> {
     return this.#parts.shutdown.run(options)

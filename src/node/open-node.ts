@@ -41,7 +41,7 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * - If the directory is empty, `bootstrap` creates a cluster, and `seeds` joins an existing one.
  * - With `role: 'client'`, the node stores no data and finds the cluster through `seeds`.
  *
- * The promise can resolve before the cluster is able to serve. Calls wait for that, and so does `node.ready()`.
+ * The promise can resolve before the cluster is able to serve. Calls wait for that, and so does `store.ready()`.
  *
  * @throws InvalidArgumentError if an option is invalid, or the file of `bootstrap.restoreFrom` cannot be read.
  * @throws UnavailableError if no seed responds within `openTimeoutMs`.
@@ -58,9 +58,9 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * if a sole member was stopped for more than 30 days, in which keys would expire, and `longDowntime` is not set.
  * @example
  * const transport = tcp({ listen: '127.0.0.1:7001' })
- * const node = await openNode({ id: 'a', location: './data', transport, bootstrap: true })
- * await node.kv.put('greeting', 'hello')
- * await node.close()
+ * const store = await openNode({ id: 'a', location: './data', transport, bootstrap: true })
+ * await store.kv.put('greeting', 'hello')
+ * await store.close()
  */
 export function openNode(rawOptions: NodeOptions): Promise<Node> {
   checkSurplus('openNode', 1, arguments)

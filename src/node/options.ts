@@ -44,7 +44,7 @@ export interface CommonOptions extends OpeningOptions {
    * @example
    * const clusterId = process.env.QUORATE_CLUSTER_ID
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ id: 'a', location: './data', transport, bootstrap: true, clusterId })
+   * await using store = await openNode({ id: 'a', location: './data', transport, bootstrap: true, clusterId })
    */
   readonly clusterId?: string | undefined
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
@@ -58,7 +58,7 @@ export interface CommonOptions extends OpeningOptions {
   readonly limits?: PartialOptions<Limits> | undefined
   /** Timers and limits of the Raft groups. */
   readonly tuning?: PartialOptions<EngineTuning> | undefined
-  /** Options for `node.locks`, such as the lease duration and the key prefix. */
+  /** Options for `store.locks`, such as the lease duration and the key prefix. */
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
   /**
    * Receives one line for each event that an operator may want to see: leader changes, lost and restored connections,
@@ -187,7 +187,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ location: './node-data', transport, rejoinIfCorrupt: true })
+   * await using store = await openNode({ location: './node-data', transport, rejoinIfCorrupt: true })
    */
   readonly rejoinIfCorrupt?: boolean | undefined
   /**
@@ -203,7 +203,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ location: './data', transport, bootstrap: true, zone: 'eu-west-1a' })
+   * await using store = await openNode({ location: './data', transport, bootstrap: true, zone: 'eu-west-1a' })
    */
   readonly zone?: string | undefined
   /**
@@ -213,7 +213,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ location: './data', transport, bootstrap: true, deadAfterMs: 120_000 })
+   * await using store = await openNode({ location: './data', transport, bootstrap: true, deadAfterMs: 120_000 })
    */
   readonly deadAfterMs?: number | undefined
   /**
@@ -224,7 +224,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ location: './data', transport, bootstrap: true, thread: false })
+   * await using store = await openNode({ location: './data', transport, bootstrap: true, thread: false })
    */
   readonly thread?: boolean | undefined
 }

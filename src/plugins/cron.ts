@@ -35,7 +35,7 @@ const maxAttempts = 3
  * @example
  * import cron from 'node-cron'
  *
- * cron.setRunCoordinator(cronCoordinator(node.kv))
+ * cron.setRunCoordinator(cronCoordinator(store.kv))
  * const task = cron.schedule('0 3 * * *', () => console.log('It is 3 a.m.'), { name: 'report', distributed: true })
  * process.once('SIGTERM', () => task.destroy())
  */

@@ -35,7 +35,7 @@ const maxKeysInFlight = 1000
  * @example
  * import { Keyv } from 'keyv'
  *
- * const cache = new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages', ttl: 60_000 })
+ * const cache = new Keyv({ store: new KeyvStore(store.kv), namespace: 'pages', ttl: 60_000 })
  * await cache.set('/', '<h1>Home</h1>')
  * console.log(await cache.get('/')) // <h1>Home</h1>
  */

@@ -35,9 +35,9 @@ type Callback<Result> = (error?: unknown, result?: Result) => void
  * @example
  * import session from 'express-session'
  *
- * const store = sessionStore(session, node.kv)
+ * const sessions = sessionStore(session, store.kv)
  * // Pass the middleware to `app.use`.
- * const middleware = session({ store, secret: 'replace this secret', resave: false, saveUninitialized: false })
+ * const middleware = session({ store: sessions, secret: 'replace this', resave: false, saveUninitialized: false })
  */
 export function sessionStore<Base extends object>(session: SessionModule<Base>, kv: Store, prefix = 'sessions/'): Base {
   checkSurplus('sessionStore', 3, arguments)

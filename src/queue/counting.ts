@@ -200,7 +200,7 @@ export async function countJobs(records: QueueRecords, wallClockMs: number, opti
  * their keys. `timeoutMs` applies to each request.
  *
  * @example
- * for (const { name, waiting } of await listQueues(node.kv)) console.log(name, waiting)
+ * for (const { name, waiting } of await listQueues(store.kv)) console.log(name, waiting)
  */
 export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions): Promise<QueueSummary[]> {
   checkSurplus('listQueues', 2, arguments)

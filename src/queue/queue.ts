@@ -53,7 +53,7 @@ const states: readonly string[] = ['waiting', 'delayed', 'running', 'failed', 'c
  * `Result` must be serializable as JSON.
  *
  * @example
- * const mails = new Queue<{ to: string }>(node.kv, 'mails')
+ * const mails = new Queue<{ to: string }>(store.kv, 'mails')
  * await mails.add({ to: 'ada@example.org' }, { delayMs: 60_000 })
  * const worker = mails.work(({ data }) => console.log(`Sending a mail to ${data.to}`))
  */

@@ -93,7 +93,7 @@ export interface MoveEntry {
   readonly shards: number
 }
 
-/** The status of a whole cluster, as `node.clusterStatus()` returns it. */
+/** The status of a whole cluster, as `store.clusterStatus()` returns it. */
 export interface ClusterStatus {
   /** The id of the cluster. */
   readonly clusterId: string

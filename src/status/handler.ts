@@ -74,8 +74,8 @@ interface Reply {
  * @example
  * import { createServer } from 'node:http'
  *
- * // With Express: app.use('/quorate', statusHandler(node))
- * const server = createServer(statusHandler(node)).listen(8080, '127.0.0.1')
+ * // With Express: app.use('/quorate', statusHandler(store))
+ * const server = createServer(statusHandler(store)).listen(8080, '127.0.0.1')
  * process.once('SIGTERM', () => server.close())
  */
 export function statusHandler<Incoming extends IncomingMessage = IncomingMessage>(
@@ -104,7 +104,7 @@ export function statusHandler<Incoming extends IncomingMessage = IncomingMessage
  *
  * @throws InvalidArgumentError if `node` is not a node or a local store, or an option is invalid.
  * @example
- * const status = statusFetchHandler(node, { path: '/quorate' })
+ * const status = statusFetchHandler(store, { path: '/quorate' })
  * // With Hono: app.all('/quorate/*', (context) => status(context.req.raw))
  * const response = await status(new Request('http://localhost/quorate/live'))
  */

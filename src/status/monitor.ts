@@ -6,7 +6,7 @@ import type { Store } from '../view/store.js'
 import type { MeasuredStatus, NodeStatus } from './node-status.js'
 
 export interface Monitor {
-  /** Like `node.status()`, but with a member's measurements, and without blocking the calling thread. */
+  /** Like `store.status()`, but with a member's measurements, and without blocking the calling thread. */
   status(): Promise<MeasuredStatus>
   /** When the last backup ended, in milliseconds since the Unix epoch. It never rejects. */
   lastBackupAtMs(): Promise<number | undefined>

@@ -71,7 +71,7 @@ export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise
 
 /** One connection to a store in memory, with the `kv`, the locks and the jobs of a node. Create one with `openMemory`. */
 export class MemoryStore {
-  /** The key-value store, with the same interface as `node.kv`. Queues and locks on it use the store's clock. */
+  /** The key-value store, with the same interface as a node's. Queues and locks on it use the store's clock. */
   readonly kv: Store
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks

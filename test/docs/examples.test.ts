@@ -4,9 +4,10 @@
  */
 import { spawnSync } from 'node:child_process'
 import { expect } from 'chai'
-import { codeBlocksOf, isProgram } from './support/code-blocks.js'
+import { codeBlocksOf, isProgram, isScript } from './support/code-blocks.js'
 import { diagnostics, modulesOf } from './support/compile-pages.js'
 import { pages, read } from './support/pages.js'
+import { sourceExamples } from './tsdoc/extract.js'
 
 describe('the code blocks of the documentation', () => {
   const blocksByPage = () => (process.env.PAGES?.split(',') ?? pages).map((page) => [page, blocksOf(page)] as const)
@@ -46,6 +47,23 @@ describe('the code blocks of the documentation', () => {
         const users = blocks.filter((other) => other !== block && other.code.includes(block.file!))
         expect(users, `${page}: blocks that use ${block.file}`).to.not.have.length(0)
       }
+  })
+
+  it('call the opened object `store`, unless they open several', () => {
+    const misnamed = (code: string): string[] => {
+      const opened = [...code.matchAll(/\b(?:const|let|using) (\w+) = await open(?:Node|Local|Memory)?\(/g)]
+      const isAlone = code.match(/\b(?:open|openNode|openLocal|openMemory|connect)\(/g)?.length === 1
+      const declared = isAlone ? opened.map(([, name]) => name!).filter((name) => name !== 'store') : []
+      return [...declared, ...(code.match(/(?<![\w./-])node\.(?!js\b)\w+/g) ?? [])]
+    }
+    expect(misnamed('const db = await open()\nnode.status()')).to.deep.equal(['db', 'node.status'])
+    const examples = blocksByPage()
+      .filter(([page]) => !page.startsWith('docs/internals/') && page !== 'CHANGELOG.md')
+      .flatMap(([file, blocks]) => blocks.filter(isScript).map((block) => ({ ...block, file })))
+    const found = [...examples, ...sourceExamples()].flatMap(({ file, line, code }) =>
+      misnamed(code).map((name) => `${file}:${line}: ${name}`),
+    )
+    expect(found).to.deep.equal([])
   })
 
   it('are of a known kind, so that none escapes the tests', () => {

@@ -32,8 +32,8 @@ describe('running the examples', function () {
       ending,
     )
     expect(await failureOf('js\nprocess.exitCode = 3')).to.equal(ending)
-    expect(await failureOf("js\nprocess.env.LEFT = globalThis['node'] = 'a'")).to.equal('passed')
-    expect(await failureOf("js\nconsole.log(process.env.LEFT ?? globalThis['node']) // undefined")).to.equal('passed')
+    expect(await failureOf("js\nprocess.env.LEFT = globalThis['store'] = 'a'")).to.equal('passed')
+    expect(await failureOf("js\nconsole.log(process.env.LEFT ?? globalThis['store']) // undefined")).to.equal('passed')
   })
 
   it('reports the line of a block that fails or prints something else', async () => {

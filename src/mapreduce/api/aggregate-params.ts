@@ -9,7 +9,7 @@ import type { DecimalMark } from '../util/number-text.js'
  * import type { AggregateParams } from 'quorate'
  *
  * const params: AggregateParams = { by: 'country', sum: 'amount', mean: 'amount', where: 'year>=2025', top: 10 }
- * const job = node.mapReduce({ job: 'aggregate', params, input: fromFiles('sales.csv'), output: toArray() })
+ * const job = store.mapReduce({ job: 'aggregate', params, input: fromFiles('sales.csv'), output: toArray() })
  * const { output } = await job.result()
  */
 export interface AggregateParams {

@@ -141,7 +141,7 @@ export interface FromJobOptions<Name extends string = JobName> {
  *
  * @example
  * const matches = fromJob({ job: 'grep', params: { pattern: 'whale' }, input: fromFiles('texts') })
- * await node.mapReduce({ job: 'word-count', input: matches, output: toFolder('counts') }).result()
+ * await store.mapReduce({ job: 'word-count', input: matches, output: toFolder('counts') }).result()
  */
 export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
   checkSurplus('fromJob', 1, arguments)

@@ -15,12 +15,12 @@ import type { JobOutput } from './output.js'
  * A handle to a job that has been started. Iterate over it to receive events, await `result()`, or call `cancel()`.
  *
  * @example
- * const job = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
+ * const job = store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
  * for await (const event of job) if (event.type === 'progress') console.log(event.phase, event.done, event.total)
  * const { stats } = await job.result()
  */
 export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIterable<JobEvent> {
-  /** The id of the job. Pass it to `node.job()` to get a handle on any node. */
+  /** The id of the job. Pass it to `store.job()` to get a handle on any node. */
   readonly jobId: string
   readonly #events: JobEvents
   readonly #result: Promise<JobResult<Output>>

@@ -140,9 +140,9 @@ export function toFolder(
  * @throws InvalidArgumentError if `mode` is missing, if the view overlaps `quorate/`, or if `replace` has no range and the
  * view's prefix ends in a letter or digit.
  * @example
- * const words = node.kv.view<number>('frequencies/')
+ * const words = store.kv.view<number>('frequencies/')
  * const output = toKv(words, { mode: 'replace' })
- * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
+ * await store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
  * console.log((await words.get('whale'))?.value) // 1
  */
 export function toKv<Target extends AnyView>(
@@ -159,8 +159,8 @@ export function toKv<Target extends AnyView>(
  *
  * @throws InvalidArgumentError if the prefix is empty.
  * @example
- * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toKv({ prefix: 'counts/' }) }).result()
- * const counts = await openOutput<number>(node.kv, 'counts/')
+ * await store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toKv({ prefix: 'counts/' }) }).result()
+ * const counts = await openOutput<number>(store.kv, 'counts/')
  */
 export function toKv(options: {
   /** The prefix of the output's keys in the store. Required. */
@@ -221,7 +221,7 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
  * The job fails with `OUTPUT_FAILED` if the pairs take more than `maxBytes` as MessagePack. Default: 64 MiB.
  *
  * @example
- * const job = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toArray<string, number>() })
+ * const job = store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toArray<string, number>() })
  * const counts = new Map((await job.result()).output.pairs)
  */
 export function toArray<Key extends JobKey = JobKey, Value = unknown>(

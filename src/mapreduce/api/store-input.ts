@@ -41,7 +41,7 @@ export interface FromKvOptions
  *
  * @throws InvalidArgumentError if an option is invalid.
  * @example
- * const orders = node.kv.view<{ total: number }>('orders/').withKeyParts<[placed: Date, id: string]>()
+ * const orders = store.kv.view<{ total: number }>('orders/').withKeyParts<[placed: Date, id: string]>()
  * const input = fromKv(orders, { gte: [new Date('2026-05-01')], lt: [new Date('2026-05-02')] })
  */
 export function fromKv<Source extends AnyView>(
@@ -62,8 +62,8 @@ export function fromKv(inputs: Readonly<Record<string, AnyView | JobInput>>, opt
  *
  * @throws InvalidArgumentError if there is neither a prefix nor a bound.
  * @example
- * await node.kv.put('docs/1', 'to be or not to be')
- * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
+ * await store.kv.put('docs/1', 'to be or not to be')
+ * const job = store.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
  * console.log((await job.result()).output.pairs.length) // 4
  */
 export function fromKv(options: FromKvOptions): JobInput

@@ -159,8 +159,8 @@ publicMethods(OutputReader.prototype, { only: ['scan'] })
  *
  * @throws UnavailableError `NO_OUTPUT` if no job has committed an output at this prefix yet.
  * @example
- * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toKv({ prefix: 'words/' }) }).result()
- * const counts = await openOutput<number>(node.kv, 'words/')
+ * await store.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toKv({ prefix: 'words/' }) }).result()
+ * const counts = await openOutput<number>(store.kv, 'words/')
  * console.log(await counts.get('whale')) // 1
  */
 export async function openOutput<Value = unknown>(

@@ -198,8 +198,8 @@ export interface BootstrapOptions {
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
-   * await using node = await openNode({ location: './data', transport, bootstrap: { restoreFrom: './backup' } })
-   * await node.ready()
+   * await using store = await openNode({ location: './data', transport, bootstrap: { restoreFrom: './backup' } })
+   * await store.ready()
    */
   readonly restoreFrom?: string | RestoreSource | undefined
 }

@@ -9,6 +9,6 @@ const empty = await open('empty', '127.0.0.1:7003')
 await Promise.all([source.ready(), empty.ready()])
 await source.kv.put('greeting', 'hello')
 await source.kv.put('farewell', 'goodbye')
-globalThis.node = source
+globalThis.store = source
 
 export const close = () => Promise.all([source.close(), empty.close()])

@@ -11,6 +11,6 @@ const [leaving, staying] = await Promise.all(
     openNode({ id, location: `./${id}`, transport: tcp({ listen: address }), bootstrap: { nodes }, thread: false }),
   ),
 )
-globalThis.node = leaving
+globalThis.store = leaving
 
 export const close = () => staying.close()

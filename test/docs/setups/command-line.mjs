@@ -6,19 +6,19 @@ import { tcp } from 'quorate/transport/tcp'
 
 const transport = tcp({ listen: '127.0.0.1:7001' })
 const locks = { ttlMs: 600_000 }
-const node = await openNode({ id: 'a', location: './a', transport, bootstrap: true, thread: false, workers: 1, locks })
-await node.ready()
+const store = await openNode({ id: 'a', location: './a', transport, bootstrap: true, thread: false, workers: 1, locks })
+await store.ready()
 
 async function until(condition) {
   while (!(await condition())) await sleep(10)
 }
 
-await node.locks.acquire('report', { label: 'daily' })
+await store.locks.acquire('report', { label: 'daily' })
 // Closing the node ends the wait.
-node.locks.acquire('report', { label: 'weekly' }).catch(() => {})
-await until(async () => (await node.locks.list())[0].waiters.length === 1)
+store.locks.acquire('report', { label: 'weekly' }).catch(() => {})
+await until(async () => (await store.locks.list())[0].waiters.length === 1)
 
-const mails = new Queue(node.kv, 'mails')
+const mails = new Queue(store.kv, 'mails')
 await mails.add('ada', { id: 'welcome-ada' })
 await mails.add('grace', { delayMs: 3_600_000 })
 const worker = mails.work(() => {
@@ -27,4 +27,4 @@ const worker = mails.work(() => {
 await until(async () => (await mails.counts()).failed === 1)
 await worker.close()
 
-export const close = () => node.close()
+export const close = () => store.close()

@@ -10,6 +10,6 @@ const members = await Promise.all(
   ),
 )
 await Promise.all(members.map((node) => node.ready()))
-globalThis.node = members[0]
+globalThis.store = members[0]
 
 export const close = () => Promise.all(members.map((node) => node.close()))

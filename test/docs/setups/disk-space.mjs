@@ -3,8 +3,8 @@ import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 
 const transport = tcp({ listen: '127.0.0.1:7001' })
-const node = await openNode({ location: './member', transport, bootstrap: true, thread: false })
-await node.ready()
-await node.kv.put('cache/1', 'stale')
+const store = await openNode({ location: './member', transport, bootstrap: true, thread: false })
+await store.ready()
+await store.kv.put('cache/1', 'stale')
 
-export const close = () => node.close()
+export const close = () => store.close()

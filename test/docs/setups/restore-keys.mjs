@@ -4,19 +4,19 @@ import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 
 const options = { location: './shop', bootstrap: true, thread: false, archive: { to: './archive' } }
-const node = await openNode({ ...options, transport: tcp({ listen: '127.0.0.1:7001' }) })
-const notes = node.kv.view('{acme}/notes/')
-const orders = node.kv
+const store = await openNode({ ...options, transport: tcp({ listen: '127.0.0.1:7001' }) })
+const notes = store.kv.view('{acme}/notes/')
+const orders = store.kv
   .view('orders/')
   .withKeyParts()
   .withIndex('city', (order) => order.city)
 const put = (id, city) => Promise.all([notes.put(id, city), orders.put(['acme', id], { city })])
 for (const id of ['1', '2']) await put(id, 'Oslo')
 const { nextPoint } = await import(`${process.env.TEST_SUPPORT}../backup/archive/support.js`)
-process.env.BEFORE = new Date(await nextPoint(node)).toISOString()
+process.env.BEFORE = new Date(await nextPoint(store)).toISOString()
 writeFileSync('.setup.sh', `BEFORE=${process.env.BEFORE}`)
 await Promise.all([notes.delete('1'), orders.delete(['acme', '1'])])
 for (const id of ['2', '3']) await put(id, 'Rome')
-globalThis.node = node
+globalThis.store = store
 
-export const close = () => node.close()
+export const close = () => store.close()

@@ -3,12 +3,12 @@ import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 
 const transport = tcp({ listen: '127.0.0.1:7001' })
-const node = await openNode({ id: 'a', location: './a', transport, bootstrap: true, thread: false })
-await node.ready()
+const store = await openNode({ id: 'a', location: './a', transport, bootstrap: true, thread: false })
+await store.ready()
 for (const prefix of ['users/', 'tenants/acme/users/']) {
-  const users = node.kv.view(prefix).withUniqueIndex('email', (user) => user.email)
+  const users = store.kv.view(prefix).withUniqueIndex('email', (user) => user.email)
   await users.buildIndexes()
 }
-globalThis.node = node
+globalThis.store = store
 
-export const close = () => node.close()
+export const close = () => store.close()

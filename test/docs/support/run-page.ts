@@ -33,6 +33,14 @@ function toJavaScript({ language, code }: CodeBlock): string {
   return ts.transpileModule(code, { compilerOptions }).outputText
 }
 
+function usesWithoutDeclaring(code: string, variable: string): boolean {
+  const withoutComments = code.replace(/(?:^|\s)\/[/*].*/g, '')
+  return (
+    new RegExp(`(?<![.\\w])${variable}[.,)]`).test(withoutComments) &&
+    !new RegExp(`\\b(?:const|let|using) ${variable}\\b`).test(code)
+  )
+}
+
 /** Runs pages one at a time, in one reader's project and one script host. */
 class PageRunner {
   readonly #project = createReaderProject()
@@ -41,7 +49,12 @@ class PageRunner {
     PATH: `${join(this.#project, 'node_modules/.bin')}${delimiter}${process.env.PATH}`,
     TEST_SUPPORT: new URL('../../support/', import.meta.url).href,
   }
+  readonly #variable: string
   #host: Interpreter | undefined
+
+  constructor(variable: string) {
+    this.#variable = variable
+  }
 
   /**
    * Runs a page in a new directory of the project, and rejects with the page and line of the first block that fails or
@@ -63,8 +76,9 @@ class PageRunner {
 
     let shell: Interpreter | undefined
     const runScript = (name: string, code: string, place: string): Promise<string> => {
-      const usesNode = /\bnode[.,)]/.test(code) && !/\b(?:const|let|using) node\b/.test(code)
-      return this.#ask({ path: save(name, code), usesNode, listen: `127.0.0.1:${nodePort}` }, place)
+      const variable = this.#variable
+      const usesStore = usesWithoutDeclaring(code, variable)
+      return this.#ask({ path: save(name, code), variable, usesStore, listen: `127.0.0.1:${nodePort}` }, place)
     }
     const runShell = (name: string, code: string, place: string): Promise<string> => {
       const env = { ...this.#env, BASH_ENV: './.setup.sh' }
@@ -122,12 +136,12 @@ class PageRunner {
   }
 }
 
-/** Gives the tests of the current suite one runner. */
-export function usePageRunner(): (page: string, text?: string, setup?: string) => Promise<void> {
+/** Gives the tests of the current suite one runner. `variable` is the name by which the pages refer to their store. */
+export function usePageRunner(variable = 'store'): (page: string, text?: string, setup?: string) => Promise<void> {
   let runner: PageRunner | undefined
   after(() => runner?.close())
   return (...page) => {
-    runner ??= new PageRunner()
+    runner ??= new PageRunner(variable)
     return runner.run(...page)
   }
 }

@@ -18,9 +18,11 @@ import { tcp } from 'quorate/transport/tcp'
 interface ModuleRequest {
   /** A module to import, in the page's directory. If it exports `close`, that is called at the end of the page. */
   readonly path: string
-  /** Whether the module uses the variable `node` without declaring it. */
-  readonly usesNode: boolean
-  /** The address for that node. */
+  /** The variable that holds the page's store. */
+  readonly variable: string
+  /** Whether the module uses that variable without declaring it. */
+  readonly usesStore: boolean
+  /** The address for that store. */
   readonly listen: string
 }
 
@@ -28,16 +30,17 @@ export type HostRequest = ModuleRequest | 'end of page'
 
 const marker = process.argv[2]!
 const environment = { ...process.env }
-const globals = globalThis as { node?: AsyncDisposable }
+const globals = globalThis as Record<string, unknown>
 const closers: (() => PromiseLike<unknown>)[] = []
 
-async function runModule({ path, usesNode, listen }: ModuleRequest): Promise<void> {
+async function runModule({ path, variable, usesStore, listen }: ModuleRequest): Promise<void> {
   process.chdir(dirname(path))
-  if (usesNode && globals.node === undefined) {
+  closers.push(async () => delete globals[variable])
+  if (usesStore && globals[variable] === undefined) {
     const options = { id: 'a', location: './default-node', bootstrap: true, thread: false }
     const node = await openNode({ ...options, transport: tcp({ listen }) })
     await node.ready()
-    globals.node = node
+    globals[variable] = node
     closers.unshift(() => node.close())
   }
   const { close } = (await import(pathToFileURL(path).href)) as { close?: () => Promise<void> }
@@ -53,7 +56,6 @@ async function endPage(): Promise<void> {
   process.stdin.ref()
 
   process.removeAllListeners('SIGTERM')
-  delete globals.node
   for (const name of Object.keys(process.env)) if (!(name in environment)) delete process.env[name]
   Object.assign(process.env, environment)
 }

@@ -3,7 +3,7 @@
  * reference must be able to guess what each of them is.
  *
  * Invariant: no two examples share a store or a directory, so an example may write, remove or close anything. The only
- * exception is the node of the examples that call `node.mapReduce`, because starting a task process is expensive.
+ * exception is the node of the examples that call `store.mapReduce`, because starting a task process is expensive.
  */
 import { createWriteStream, mkdirSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
@@ -27,10 +27,16 @@ const bob: User = { name: 'Bob', email: 'bob@example.org', city: 'Paris', age: 1
 const text = 'the whale and the sea\n'
 
 const factories = {
-  /** The member `a` of an empty cluster. If the example names `'b'`, `'c'` or `'d'`, those are members too. */
+  /**
+   * The member `a` of an empty cluster. If the example names `'b'`, `'c'` or `'d'`, those are members too. An example
+   * that calls `store.backup` or `store.restore`, which a member lacks, gets an empty local store.
+   */
+  store: (ambient: Ambient) =>
+    (ambient.needsLocalStore ? ambient.openStore('.store') : ambient.openNode()) as Promise<
+      Node & Pick<LocalStore, 'backup' | 'restore'>
+    >,
+  /** The name of that member in the examples of 0.4.0, which test/compatibility runs. */
   node: (ambient: Ambient): Promise<Node> => ambient.openNode(),
-  /** An empty local store. */
-  store: (ambient: Ambient): Promise<LocalStore> => ambient.openStore('.store'),
   /** A store with the keys `greeting`, `users/ada`, `users/bob`, `carts/ada/book` and `accounts/ada`. */
   async kv(ambient: Ambient) {
     const { kv } = await ambient.openStore('.kv')
@@ -158,6 +164,10 @@ export class Ambient {
     else await run()
   }
 
+  get needsLocalStore(): boolean {
+    return /\bstore\.(?:backup|restore)\(/.test(this.#code)
+  }
+
   abortSignal(): void {
     this.#controller.abort()
   }
@@ -171,9 +181,9 @@ export class Ambient {
   }
 
   async openNode(): Promise<Node> {
-    if (this.#code.includes('node.mapReduce(')) {
+    if (this.#code.includes('.mapReduce(')) {
       jobAmbient ??= new Ambient('')
-      return jobAmbient.get('node')
+      return jobAmbient.get('store')
     }
     const network = new MemoryNetwork()
     const open = async (id: string, options: object) => {

@@ -20,7 +20,7 @@ import { availableResources } from '../../../base/resources.js'
  *
  * @example
  * ```ts
- * const { leveldb } = node.status()
+ * const { leveldb } = store.status()
  * if (leveldb?.build === 'stock') console.warn(leveldb.reason)
  * ```
  */
