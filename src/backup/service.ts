@@ -55,7 +55,7 @@ const catchUpPollMs = 5
  */
 const verificationWaitMs = 2000
 
-export interface BackupServiceOptions extends ClusterContext {
+export interface BackupServiceOptions extends Pick<ClusterContext, 'runtime' | 'messenger' | 'router'> {
   readonly engine: Pick<Engine, 'host' | 'raftSnapshots'>
   readonly chunkBytes: number
   readonly space?: GroupSpace

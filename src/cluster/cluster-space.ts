@@ -36,8 +36,6 @@ export interface ClusterSpaceOptions extends ClusterContext {
   readonly directory: Pick<DataDirectory, 'volume'>
   readonly diskReserve: boolean | DiskReserve | undefined
   readonly onNotice: ReportNotice
-  /** Whether this node is in its cluster, so that other nodes accept its requests. */
-  readonly hasJoined: () => boolean
 }
 
 interface Report extends Headroom {
@@ -50,6 +48,7 @@ export class ClusterSpace implements GroupSpace {
   readonly #reports = new Map<NodeId, Report>()
   /** The others may still have a report from before a restart, so the first one is always due. */
   #sent: Report = { bytes: 0, freeBytes: plentyBytes, isCritical: false, atMs: 0 }
+  #hasJoined = () => false
 
   constructor(options: ClusterSpaceOptions) {
     this.#options = options
@@ -65,6 +64,11 @@ export class ClusterSpace implements GroupSpace {
       this.#receive(nodeId, new Reader(request))
       return new Uint8Array(0)
     })
+  }
+
+  /** Starts the reports. Other nodes accept them only while this one is in its cluster. */
+  reportWhile(hasJoined: () => boolean): void {
+    this.#hasJoined = hasJoined
   }
 
   status(): { diskSpace?: DiskSpaceStatus; fullGroups: number[] } {
@@ -127,7 +131,7 @@ export class ClusterSpace implements GroupSpace {
   }
 
   #report(): void {
-    const { nodeId, runtime, router, hasJoined } = this.#options
+    const { nodeId, runtime, router } = this.#options
     const nowMs = runtime.nowMs()
     for (const [node, { atMs }] of this.#reports) if (nowMs - atMs >= reportTtlMs) this.#reports.delete(node)
     const own = this.#headroomOfNode(nodeId)
@@ -139,7 +143,7 @@ export class ClusterSpace implements GroupSpace {
       (bytes === 0 && differs(freeBytes, sent.freeBytes)) ||
       own.isCritical !== sent.isCritical
     const isDue = bytes < plentyBytes && nowMs - sent.atMs >= repeatMs
-    if (!(hasChanged || isDue) || !hasJoined()) return
+    if (!(hasChanged || isDue) || !this.#hasJoined()) return
     this.#sent = { ...own, bytes, atMs: nowMs }
     const payload = new Writer(16).varint(bytes).u8(Number(own.isCritical)).varint(freeBytes).finish()
     for (const { id } of router.map.nodes)

@@ -23,7 +23,7 @@ const attemptTimeoutMs = 1000
 const pauseMs = 50
 const busyPauseMs = 5
 
-export interface TransferOptions extends ClusterContext {
+export interface TransferOptions extends Pick<ClusterContext, 'runtime' | 'messenger' | 'router'> {
   /** Explains what the node itself is waiting for; the text is added to a timeout error. */
   readonly whyWaiting: () => string | undefined
 }

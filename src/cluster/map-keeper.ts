@@ -39,7 +39,7 @@ export interface NodeAdvertisement {
   readonly address: Address
 }
 
-export interface MapKeeperOptions extends ClusterContext {
+export interface MapKeeperOptions extends Pick<ClusterContext, 'runtime' | 'messenger' | 'router'> {
   readonly client: KvClient
   /** Is told of nodes that miss a poll, so that even an idle process knows its broken links. */
   readonly links?: Links

@@ -1,4 +1,7 @@
-/** MemberContext is what the services and control loops of a member share. src/node/member.ts builds it. */
+/**
+ * MemberContext names what the services and control loops of a member can need. Each picks its part, and
+ * src/node/member-components.ts passes only that.
+ */
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { DataDirectory } from '../engine/directory/data-directory.js'
 import type { Engine } from '../engine/engine.js'
@@ -22,7 +25,7 @@ export interface MemberContext extends ClusterContext {
   readonly onFailure: (error: unknown) => void
 }
 
-/** The context of the control loops that bring replicas, shards and groups into line with the cluster map. */
+/** What else the control loops can need that bring replicas, shards and groups into line with the cluster map. */
 export interface BalanceContext extends MemberContext {
   /** Returns the id of this node's data directory, which may change until the node has joined. */
   readonly directoryId: () => number

@@ -1,6 +1,6 @@
 /**
  * Membership is the state machine of a node's own membership in its cluster: bootstrapping or joining, announcing its
- * address in the cluster map, noticing its removal, and leaving. It constructs nothing: src/node/assemble-member.ts
+ * address in the cluster map, noticing its removal, and leaving. It constructs nothing: src/node/member-components.ts
  * passes in the components that it starts.
  *
  * Invariants:
@@ -37,7 +37,11 @@ export interface Controller {
 }
 
 /** @internal */
-export interface MembershipOptions extends MemberContext {
+export interface MembershipOptions
+  extends Pick<
+    MemberContext,
+    'nodeId' | 'runtime' | 'messenger' | 'router' | 'directory' | 'engine' | 'timers' | 'onNotice' | 'onFailure'
+  > {
   /** The timers that the node's options specify. */
   readonly configuredTimers: PartialOptions<Timers>
   readonly zone: string | undefined

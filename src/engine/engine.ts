@@ -41,7 +41,7 @@ import type { EngineLimits, EngineTimers } from './tuning.js'
 /** The pause between two batches of deletions. */
 const deletionPauseMs = 10
 
-export interface EngineOptions extends NodeContext {
+export interface EngineOptions extends Pick<NodeContext, 'nodeId' | 'runtime' | 'router'> {
   readonly messenger: MessengerFace
   readonly directory: DataDirectory
   readonly tuning: EngineLimits
@@ -84,19 +84,25 @@ export class Engine {
 
   private constructor(options: EngineOptions) {
     this.#options = options
-    const { nodeId, directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
+    const { nodeId, directory, runtime, messenger, tuning, timers, onFailure, onStatus, onNotice } = options
     const log = directory.raftLog
     const addresses = new NodeAddresses((node) => options.router.addressOf(node))
     const pauseMsAfter = (workMs: number) => this.load.pauseMsAfter(workMs)
-    const context = { nodeId, runtime, messenger, router: addresses, directory, log, timers, pauseMsAfter }
     this.addresses = addresses
     this.copyGuard = new CopyGuard({
-      ...options,
+      runtime,
+      directory,
+      onNotice,
       incarnations: () => this.incarnations,
       replicaOf: (group) => this.host.replica(group),
     })
     this.host = new Host({
-      ...context,
+      nodeId,
+      runtime,
+      messenger,
+      directory,
+      log,
+      timers,
       stamps: this.copyGuard,
       addresses,
       onFailure: (error, replica) => {
@@ -108,7 +114,7 @@ export class Engine {
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
     })
-    this.disk = new DiskWatch({ ...context, host: this.host, onNotice: options.onNotice })
+    this.disk = new DiskWatch({ runtime, messenger, directory, timers, host: this.host, onNotice })
     const failReplica = (group: number, error: unknown) => {
       const replica = this.host.replica(group)
       if (replica !== undefined) this.host.fail(replica, error)
@@ -118,7 +124,12 @@ export class Engine {
       this.host.replicas.reduce((sum, { machine }) => sum + machine.operations, 0),
     )
     this.raftSnapshots = new RaftSnapshots({
-      ...context,
+      nodeId,
+      runtime,
+      messenger,
+      router: addresses,
+      directory,
+      pauseMsAfter,
       checkpoints: new StateCheckpoints({
         get database() {
           return directory.state
@@ -134,7 +145,8 @@ export class Engine {
     const onStorageFailure = (error: unknown) =>
       error instanceof CorruptFileError ? this.repairs.declareCorruptDatabase(error) : onFailure(error)
     this.incarnations = new Incarnations({
-      ...context,
+      runtime,
+      directory,
       start: (record) => this.#start(record),
       stop: (group) => this.#stop(group),
       deleteData: (group) => this.#deleteData(group),
@@ -142,21 +154,40 @@ export class Engine {
     })
     const { host, raftSnapshots, incarnations } = this
     const verifier = new StateVerifier({
-      ...context,
+      runtime,
+      directory,
+      pauseMsAfter,
       onCorruptFiles: (files) => this.repairs.declareCorruptFiles(files),
     })
     this.#verifier = verifier
     const onRebuilt = (group: number) => {
       this.corruptionCounts.rebuilt++
-      options.onNotice?.('info', `the corrupt replica of group ${group} was rebuilt from a healthy one`, {
+      onNotice?.('info', `the corrupt replica of group ${group} was rebuilt from a healthy one`, {
         code: 'REPLICA_REBUILT',
         group,
       })
     }
-    const parts = { ...context, host, raftSnapshots, incarnations, verifier, onFailure, onRebuilt }
-    this.#corruptLogs = new CorruptLogs({ ...parts, onFound: () => this.corruptionCounts.found++ })
+    this.#corruptLogs = new CorruptLogs({
+      runtime,
+      log,
+      host,
+      incarnations,
+      onRebuilt,
+      onFailure,
+      onFound: () => this.corruptionCounts.found++,
+    })
     this.repairs = new Repairs({
-      ...parts,
+      nodeId,
+      runtime,
+      messenger,
+      router: addresses,
+      directory,
+      host,
+      raftSnapshots,
+      incarnations,
+      verifier,
+      onRebuilt,
+      onFailure,
       disk: this.disk,
       hasHeldReplicas: () => this.copyGuard.held.length > 0,
       onFound: (group, error) => {
@@ -165,15 +196,20 @@ export class Engine {
       },
       onDatabaseReplaced: () => {
         this.corruptionCounts.databasesReplaced++
-        options.onNotice?.(
-          'info',
-          'set its corrupt state database aside, and is fetching all its groups from other nodes',
-          { code: 'DATA_SET_ASIDE' },
-        )
+        onNotice?.('info', 'set its corrupt state database aside, and is fetching all its groups from other nodes', {
+          code: 'DATA_SET_ASIDE',
+        })
       },
     })
     this.#loader = new ReplicaLoader({
-      ...parts,
+      nodeId,
+      runtime,
+      directory,
+      log,
+      timers,
+      host,
+      raftSnapshots,
+      verifier,
       repairs: this.repairs,
       limits: tuning,
       initialShardsOf: options.initialShardsOf,

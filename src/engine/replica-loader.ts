@@ -30,7 +30,7 @@ import { backlogFactor, type EngineLimits, type EngineTimers, fitBacklog, fitToV
 /** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
 
-export interface ReplicaLoaderOptions extends NodeContext {
+export interface ReplicaLoaderOptions extends Pick<NodeContext, 'nodeId' | 'runtime'> {
   readonly log: LogStore
   /** Its state database may be replaced while no replica is loaded. */
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }

@@ -67,7 +67,10 @@ export async function checkEmptyStart(
 }
 
 /** A member keeps the archive record in the meta group. */
-export function archivedMember({ nodeId, router, onNotice }: MemberContext, client: KvClient): ArchivedStore {
+export function archivedMember(
+  { nodeId, router, onNotice }: Pick<MemberContext, 'nodeId' | 'router' | 'onNotice'>,
+  client: KvClient,
+): ArchivedStore {
   const slot: RecordSlot = {
     read: (signal) => client.readMeta(recordKey, { signal, timeoutMs: recordTimeoutMs }),
     write: (value, ifVersion, signal) =>

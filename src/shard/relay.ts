@@ -17,7 +17,7 @@ import type { ReplyTo } from '../protocol/messages/replies.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger-types.js'
 import type { ClusterContext } from './router.js'
 
-export interface RelayOptions extends ClusterContext {
+export interface RelayOptions extends Pick<ClusterContext, 'runtime' | 'router'> {
   readonly messenger: MessengerFace
 }
 

@@ -64,14 +64,16 @@ const maxBusiestShards = 10
 /** Readings are kept at least this far apart, so that frequent ones do not make the rates erratic. */
 const minRateIntervalMs = 4000
 
+type MemberMeterOptions = Pick<MemberContext, 'runtime' | 'router' | 'directory' | 'host'>
+
 /** @internal */
 export class MemberMeter {
-  readonly #context: MemberContext
+  readonly #context: MemberMeterOptions
   /** Rates are measured from `#baseline`. `#nextBaseline` takes its place once it is old enough. */
   #baseline: Reading
   #nextBaseline: Reading
 
-  constructor(context: MemberContext) {
+  constructor(context: MemberMeterOptions) {
     this.#context = context
     this.#baseline = { atMs: context.runtime.nowMs(), replicas: new WeakMap() }
     this.#nextBaseline = this.#baseline

@@ -53,8 +53,13 @@ const maxTargetAgeMs = 5000
 /** For how many election timeouts a planned change may leave a replica without a leader. */
 const transitionTimeouts = 5
 
+type ReadinessOptions = Pick<
+  MemberContext,
+  'nodeId' | 'runtime' | 'messenger' | 'router' | 'engine' | 'host' | 'timers'
+>
+
 export class Readiness implements Controller {
-  readonly #context: MemberContext
+  readonly #context: ReadinessOptions
   readonly #clones: CloneGuard
   readonly #lag: LagWatch
   readonly #loop: ControlLoop
@@ -65,7 +70,7 @@ export class Readiness implements Controller {
   #inherited: readonly number[] = []
   #isStarted = false
 
-  constructor(context: MemberContext, clones: CloneGuard) {
+  constructor(context: ReadinessOptions, clones: CloneGuard) {
     this.#context = context
     this.#clones = clones
     this.#lag = new LagWatch(context.runtime)

@@ -42,7 +42,7 @@ export interface RemoteGroupsOptions extends ClusterContext {
 type Response = ReadonlyMap<number, number> | 'silent' | 'relayed'
 
 /** Responds to polls with the health of the groups whose replicas on this node know a leader. */
-export function serveGroupHealth({ messenger, engine }: MemberContext): void {
+export function serveGroupHealth({ messenger, engine }: Pick<MemberContext, 'messenger' | 'engine'>): void {
   messenger.handle(groupHealthMethod, () => {
     const writer = new Writer(64)
     const restoring = new Set(engine.restoringGroups())

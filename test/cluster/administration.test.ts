@@ -114,7 +114,6 @@ describe('cluster changes whose responses are lost', () => {
     const router = new Router(decodeClusterMap(stored.value))
     const messenger = { address: 'client:1', handle: () => {} } as unknown as MessengerFace
     const keeper = new MapKeeper({
-      nodeId: 'client',
       runtime,
       messenger,
       router,

@@ -46,7 +46,6 @@ describe('MapKeeper', () => {
     const client = {} as KvClient
     const nothing = { self: null, local: () => undefined, store: async () => {} }
     keeper = new MapKeeper({
-      nodeId: 'client',
       runtime,
       messenger,
       router,

@@ -12,7 +12,7 @@ describe('a relay', () => {
   let relay: Relay
   beforeEach(() => {
     messenger = new ManualMessenger()
-    relay = new Relay({ nodeId: 'a', runtime: new SimulatedRuntime({ seed: 1 }), router, messenger })
+    relay = new Relay({ runtime: new SimulatedRuntime({ seed: 1 }), router, messenger })
   })
 
   /** Has a read with an assent forwarded. Returns what the relay has sent, if anything. */

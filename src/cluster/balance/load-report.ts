@@ -36,12 +36,14 @@ export interface LoadReport {
   readonly hasPins: boolean
 }
 
+type LoadReporterOptions = Pick<MemberContext, 'runtime' | 'messenger' | 'router' | 'host' | 'ownership'>
+
 export class LoadReporter {
-  readonly #context: MemberContext
+  readonly #context: LoadReporterOptions
   /** By shard: the previous reading. */
   #readings = new Map<number, CounterReading>()
 
-  constructor(context: MemberContext) {
+  constructor(context: LoadReporterOptions) {
     this.#context = context
     context.messenger.handle(method, async () => encode(this.#report()))
   }

@@ -89,13 +89,18 @@ function decodeClaim(request: Uint8Array, shards: number) {
   return { group, shard, epoch, delayMs, forMs, freezeFor }
 }
 
+type MoveClaimsOptions = Pick<
+  BalanceContext,
+  'nodeId' | 'runtime' | 'messenger' | 'router' | 'engine' | 'host' | 'ownership'
+>
+
 export class MoveClaims {
-  readonly #context: BalanceContext
+  readonly #context: MoveClaimsOptions
   readonly #mover: Pick<ControlLoop, 'signal' | 'wake'>
   /** The claims of other nodes, by "group shard". */
   readonly #claims = new Map<string, Claim>()
 
-  constructor(context: BalanceContext, mover: Pick<ControlLoop, 'signal' | 'wake'>) {
+  constructor(context: MoveClaimsOptions, mover: Pick<ControlLoop, 'signal' | 'wake'>) {
     this.#context = context
     this.#mover = mover
     context.messenger.handle(LeaderMethod.claim, (_from, request) => this.#serve(request))

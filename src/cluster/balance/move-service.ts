@@ -15,7 +15,7 @@ import type { BalanceContext } from '../member-context.js'
 import { copyingStage } from './move-report.js'
 import { encodeStepId, proposeStep } from './move-steps.js'
 
-export interface MoveServiceOptions extends BalanceContext {
+export interface MoveServiceOptions extends Pick<BalanceContext, 'messenger' | 'host' | 'ownership' | 'refreshMap'> {
   /** Requests a reconcile pass of the mover. */
   readonly wake: () => void
   /** Whether the mover is working on this shard of this group. */

@@ -17,13 +17,15 @@ import { type CommandResult, CommandStatus, stampEntry } from '../../protocol/en
 import { encodeMoveEntry, MoveAction, type MoveStep } from '../../protocol/entries/move-entry.js'
 import { encodeLeaderRequest, LeaderMethod } from '../../shard/leader-messages.js'
 import { Leaders } from '../../shard/leaders.js'
+import type { ClusterContext } from '../../shard/router.js'
 import { slowestBytesPerMs } from '../../transport/rpc/bulk-window.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
 import type { BalanceContext } from '../member-context.js'
 import type { MovePacer } from './move-pacer.js'
 
 /** What the parts of the shard mover share. */
-export interface MoveContext extends BalanceContext {
+export interface MoveContext
+  extends Pick<BalanceContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'refreshMap'> {
   readonly steps: MoveSteps
   readonly pacer: MovePacer
   /** Aborts when the mover is closed. */
@@ -55,11 +57,11 @@ export function ignoreExpectedFailure(error: unknown): void {
 }
 
 export class MoveSteps {
-  readonly #context: BalanceContext
+  readonly #context: ClusterContext
   readonly #leaders: Leaders
   readonly #signal: AbortSignal
 
-  constructor(context: BalanceContext, signal: AbortSignal) {
+  constructor(context: ClusterContext, signal: AbortSignal) {
     this.#context = context
     this.#leaders = new Leaders(context)
     this.#signal = signal

@@ -28,13 +28,15 @@ const orphanAfterTimeouts = 12
 const unwantedAfterTimeouts = 2
 const unwantedRetryMs = 250
 
+type OrphanDetectorOptions = Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'timers'>
+
 export class OrphanDetector {
-  readonly #context: MemberContext
+  readonly #context: OrphanDetectorOptions
   readonly #onRemoved: (replica: Replica) => void
   readonly #orphans = new Map<number, Orphan>()
 
   /** `onRemoved` is called when a leader has confirmed that a replica is no longer a member of its group. */
-  constructor(context: MemberContext, onRemoved: (replica: Replica) => void) {
+  constructor(context: OrphanDetectorOptions, onRemoved: (replica: Replica) => void) {
     this.#context = context
     this.#onRemoved = onRemoved
   }

@@ -71,8 +71,27 @@ const reportIntervalMs = 10_000
 const nextMemberAfterMs = 100
 const nextMemberBackoff = 1.25
 
+type RebalancerOptions = Pick<
+  BalanceContext,
+  | 'nodeId'
+  | 'runtime'
+  | 'messenger'
+  | 'router'
+  | 'engine'
+  | 'host'
+  | 'ownership'
+  | 'onNotice'
+  | 'directoryId'
+  | 'deadAfterMs'
+  | 'links'
+  | 'isFull'
+  | 'refreshMap'
+  | 'changeMap'
+  | 'intervalMs'
+>
+
 export class Rebalancer {
-  readonly #context: BalanceContext
+  readonly #context: RebalancerOptions
   readonly #loop: ControlLoop
   readonly #failures: TaskFailures
   /** The names of the tasks in flight. */
@@ -93,7 +112,7 @@ export class Rebalancer {
   /** The time at which snapshots first postponed the balancing that is still due. */
   #postponedSinceMs: number | null = null
 
-  constructor(context: BalanceContext) {
+  constructor(context: RebalancerOptions) {
     this.#context = context
     this.#failures = new TaskFailures('rebalancing', context)
     this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())

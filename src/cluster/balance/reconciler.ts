@@ -59,8 +59,24 @@ const retryAfterFailureMs = 250
 const retryAfterResponseMs = 1000
 const transferRetryMs = 2000
 
+type ReconcilerOptions = Pick<
+  BalanceContext,
+  | 'nodeId'
+  | 'runtime'
+  | 'messenger'
+  | 'router'
+  | 'directory'
+  | 'engine'
+  | 'host'
+  | 'timers'
+  | 'onNotice'
+  | 'directoryId'
+  | 'refreshMap'
+  | 'intervalMs'
+>
+
 export class Reconciler {
-  readonly #context: BalanceContext
+  readonly #context: ReconcilerOptions
   readonly #groupStates = new Map<number, GroupState>()
   readonly #orphans: OrphanDetector
   readonly #failures: TaskFailures
@@ -70,7 +86,7 @@ export class Reconciler {
   readonly #loop: ControlLoop
   #lastPassMs = Number.NEGATIVE_INFINITY
 
-  constructor(context: BalanceContext) {
+  constructor(context: ReconcilerOptions) {
     this.#context = context
     this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())
     this.#failures = new TaskFailures('changing the members of a group', context)

@@ -18,15 +18,20 @@ export const MembershipResponse = { no: 0, yes: 1, unknown: 2 } as const
 /** The timeout of each of these requests. */
 export const replicaRequestTimeoutMs = 1000
 
+type ReplicaServiceOptions = Pick<
+  BalanceContext,
+  'nodeId' | 'messenger' | 'directory' | 'engine' | 'host' | 'directoryId' | 'refreshMap'
+>
+
 /** Registers the handlers of the three requests. */
-export function serveReplicaRequests(context: BalanceContext): void {
+export function serveReplicaRequests(context: ReplicaServiceOptions): void {
   const { messenger } = context
   messenger.handle('prepare-replica', (_from, request) => prepareReplica(context, request))
   messenger.handle('destroy-replica', (_from, request) => destroyReplica(context, request))
   messenger.handle('is-member', (_from, request) => checkMembership(context, request))
 }
 
-async function prepareReplica(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
+async function prepareReplica(context: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const reader = new Reader(request)
   const group = reader.varint()
   const node = reader.text()
@@ -43,7 +48,7 @@ async function prepareReplica(context: BalanceContext, request: Uint8Array): Pro
   return reply.finish()
 }
 
-async function destroyReplica(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
+async function destroyReplica(context: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
   const { nodeId, engine, refreshMap } = context
   if (nodeOf(member) === nodeId) {
@@ -55,7 +60,7 @@ async function destroyReplica(context: BalanceContext, request: Uint8Array): Pro
 }
 
 /** Reports whether a member belongs to a group. Only the group's leader can tell. */
-async function checkMembership(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
+async function checkMembership(context: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
   const replica = context.host.replica(group)
   const isReadable =

@@ -42,8 +42,24 @@ const retryDelayMs = 50
 /** After reporting owners, the mover waits one millisecond for each this many moved shards in the map. */
 const shardsPerPauseMs = 8
 
+type ShardMoverOptions = Pick<
+  BalanceContext,
+  | 'nodeId'
+  | 'runtime'
+  | 'messenger'
+  | 'router'
+  | 'engine'
+  | 'host'
+  | 'ownership'
+  | 'onNotice'
+  | 'isFull'
+  | 'refreshMap'
+  | 'changeMap'
+  | 'intervalMs'
+>
+
 export class ShardMover {
-  readonly #context: BalanceContext
+  readonly #context: ShardMoverOptions
   readonly #loop: ControlLoop
   readonly #moveContext: ShardMoveContext
   readonly #claims: MoveClaims
@@ -62,7 +78,7 @@ export class ShardMover {
   /** The most recent moves that this node drove, oldest first. */
   readonly #reports: MoveReport[] = []
 
-  constructor(context: BalanceContext) {
+  constructor(context: ShardMoverOptions) {
     this.#context = context
     this.#failures = new TaskFailures('moving a shard', context)
     const { runtime, messenger, router } = context

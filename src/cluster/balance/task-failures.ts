@@ -17,13 +17,15 @@ export function isExpected(error: unknown): boolean {
   return error instanceof QuorateError && !(error instanceof CorruptionError)
 }
 
+type TaskFailuresOptions = Pick<MemberContext, 'runtime' | 'onNotice'>
+
 export class TaskFailures {
   readonly #activity: string
-  readonly #context: MemberContext
+  readonly #context: TaskFailuresOptions
   #quietUntilMs = Number.NEGATIVE_INFINITY
 
   /** `activity` is the subject of the warning, such as "moving a shard". */
-  constructor(activity: string, context: MemberContext) {
+  constructor(activity: string, context: TaskFailuresOptions) {
     this.#activity = activity
     this.#context = context
   }

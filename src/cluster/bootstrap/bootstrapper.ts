@@ -25,7 +25,9 @@ import type { BootstrapRequest } from './bootstrap-messages.js'
 import { restoreListId, withRestore } from './initial-restore.js'
 import { checkIdNotInUse, initialReplicas, prefersSeeds, type StartupSettings } from './startup.js'
 
-export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'> {
+export interface BootstrapperOptions
+  extends Pick<MemberContext, 'runtime' | 'messenger' | 'router' | 'directory' | 'engine' | 'timers' | 'onNotice'>,
+    Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'> {
   readonly ownAddress: OwnAddress
   /** The identity that the data directory holds at startup. */
   readonly identity: Identity

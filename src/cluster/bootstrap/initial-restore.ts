@@ -48,7 +48,8 @@ export function checkBootstrappedFromBackup({ clusterId, restore }: ClusterMap):
     )
 }
 
-export interface InitialRestorerOptions extends MemberContext {
+export interface InitialRestorerOptions
+  extends Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'host' | 'onNotice' | 'onFailure'> {
   readonly bootstrap: BootstrapOptions | undefined
   readonly keeper: {
     latest(options: { readonly signal: AbortSignal }): Promise<ClusterMap>

@@ -29,7 +29,8 @@ import type { CheckState } from './check-state.js'
 import type { GroupResult } from './group-check.js'
 import { CheckMethod, decodeAnnouncement } from './messages.js'
 
-export interface BackgroundChecksOptions extends MemberContext {
+export interface BackgroundChecksOptions
+  extends Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'host' | 'onNotice'> {
   readonly state: CheckState
   /** The option `checkIntervalMs`. */
   readonly intervalMs: number | undefined

@@ -34,13 +34,15 @@ import { isMajority } from './verdict.js'
 
 const leaderChanged = blocked('the leader of the group is changing')
 
+type RepairServiceOptions = Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'engine'>
+
 export class RepairService {
-  readonly #context: MemberContext
+  readonly #context: RepairServiceOptions
   /** The last order that each local replica has sent as a leader. */
   readonly #orders = new WeakMap<Replica, DiscardOrder>()
   readonly #loadIds = new WeakMap<Replica, string>()
 
-  constructor(context: MemberContext) {
+  constructor(context: RepairServiceOptions) {
     this.#context = context
     const { messenger } = context
     messenger.handle(CheckMethod.view, (_from, request) => {

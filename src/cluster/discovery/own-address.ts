@@ -14,12 +14,14 @@ import { anonymousIntroduction } from './introduction.js'
 /** The timeout of the probe that tests whether an address leads to this node. */
 const probeTimeoutMs = 1000
 
+type OwnAddressOptions = Pick<MemberContext, 'nodeId' | 'messenger' | 'router' | 'directory'>
+
 export class OwnAddress {
-  readonly #context: MemberContext
+  readonly #context: OwnAddressOptions
   #choice: AddressChoice
 
   /** `listed` is the node's address in the list of initial members, and `isNew` says that its directory was empty. */
-  constructor(context: MemberContext, listed: Address | undefined, isNew: boolean) {
+  constructor(context: OwnAddressOptions, listed: Address | undefined, isNew: boolean) {
     this.#context = context
     const { nodeId, directory, messenger, router } = context
     const mapped = isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(nodeId)?.address

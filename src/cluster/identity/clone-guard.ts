@@ -23,7 +23,8 @@ import { describeSeed, describeStranger } from '../discovery/seeds.js'
 import type { MemberContext } from '../member-context.js'
 import { CloneWitness, decodeSighting, encodeProcess, Finding, findOriginalMethod } from './clone-witness.js'
 
-export interface CloneGuardOptions extends MemberContext {
+export interface CloneGuardOptions
+  extends Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'directory' | 'engine' | 'timers'> {
   readonly ownAddress: OwnAddress
   readonly directoryId: () => number
   /** The seeds and the addresses of the bootstrap list. */

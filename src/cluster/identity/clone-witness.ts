@@ -44,8 +44,10 @@ export interface ProcessIdentity {
 
 const maxAddresses = 1024
 
+type CloneWitnessOptions = Pick<MemberContext, 'runtime' | 'messenger' | 'router' | 'engine' | 'timers'>
+
 export class CloneWitness {
-  readonly #context: MemberContext
+  readonly #context: CloneWitnessOptions
   /** The addresses at which the last dial found no listener. */
   readonly #down = new Set<Address>()
   /** By address: since when the transport has had a connection. */
@@ -53,7 +55,7 @@ export class CloneWitness {
   /** For members of the map: the last new address that was let through. Two copies may start at the same moment. */
   readonly #newAddresses = new Map<NodeId, Address>()
 
-  constructor(context: MemberContext, self: () => ProcessIdentity, onRequest: (from: Address) => void) {
+  constructor(context: CloneWitnessOptions, self: () => ProcessIdentity, onRequest: (from: Address) => void) {
     this.#context = context
     const { engine, messenger, router, runtime } = context
     messenger.onPeerState((address, state, _nodeId, _reason, isDown) => {

@@ -6,10 +6,13 @@
  */
 import { inBackground } from '../../base/background.js'
 import type { RefusedError } from '../../base/errors.js'
+import type { MemberContext } from '../member-context.js'
 import { CloneGuard, type CloneGuardOptions } from './clone-guard.js'
-import { SecondClusterGuard } from './second-cluster.js'
+import { SecondClusterGuard, type SecondClusterOptions } from './second-cluster.js'
 
-export interface IdentityGuardsOptions extends Omit<CloneGuardOptions, 'stop'> {
+export interface IdentityGuardsOptions
+  extends Omit<CloneGuardOptions & SecondClusterOptions, 'stop'>,
+    Pick<MemberContext, 'onFailure'> {
   /** Ends the member's background work. */
   readonly onStop: () => void
 }
@@ -23,9 +26,46 @@ export class IdentityGuards {
 
   constructor(options: IdentityGuardsOptions) {
     this.#options = options
+    const {
+      nodeId,
+      runtime,
+      messenger,
+      router,
+      directory,
+      engine,
+      host,
+      timers,
+      isNew,
+      ownAddress,
+      directoryId,
+      hints,
+    } = options
     const stop = this.#stop.bind(this)
-    this.clones = new CloneGuard({ ...options, stop })
-    this.#secondCluster = new SecondClusterGuard({ ...options, stop })
+    this.clones = new CloneGuard({
+      nodeId,
+      runtime,
+      messenger,
+      router,
+      directory,
+      engine,
+      timers,
+      isNew,
+      ownAddress,
+      directoryId,
+      hints,
+      stop,
+    })
+    this.#secondCluster = new SecondClusterGuard({
+      nodeId,
+      runtime,
+      messenger,
+      router,
+      directory,
+      host,
+      isNew,
+      ownAddress,
+      stop,
+    })
   }
 
   /** Rejects with RefusedError `ID_IN_USE` or `SECOND_CLUSTER`. A later verdict is reported as the node's failure. */

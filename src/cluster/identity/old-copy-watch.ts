@@ -22,8 +22,13 @@ const intervalMs = 1000
 /** A search for a clone ends about five seconds after its first response, but a peer may never get that response. */
 const maxPeerSearchMs = 10_000
 
+type OldCopyWatchOptions = Pick<
+  BalanceContext,
+  'nodeId' | 'runtime' | 'messenger' | 'router' | 'engine' | 'host' | 'timers' | 'onNotice' | 'refreshMap'
+>
+
 export class OldCopyWatch {
-  readonly #context: BalanceContext
+  readonly #context: OldCopyWatchOptions
   readonly #loop: ControlLoop
   readonly #failures: TaskFailures
   /** When this node began to send its requests. */
@@ -33,7 +38,7 @@ export class OldCopyWatch {
   #isStoring = false
   #isReleasing = false
 
-  constructor(context: BalanceContext) {
+  constructor(context: OldCopyWatchOptions) {
     this.#context = context
     this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())
     this.#failures = new TaskFailures('refilling an old copy', context)

@@ -17,7 +17,8 @@ import type { OwnAddress } from '../discovery/own-address.js'
 import { describeStranger } from '../discovery/seeds.js'
 import type { MemberContext } from '../member-context.js'
 
-export interface SecondClusterOptions extends MemberContext {
+export interface SecondClusterOptions
+  extends Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'directory' | 'host'> {
   readonly ownAddress: OwnAddress
   readonly isNew: boolean
   /** Stops the node at once, and reports the error when `recorded` has resolved. */

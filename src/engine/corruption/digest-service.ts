@@ -36,7 +36,9 @@ export const jobIdleMs = 20_000
 const maxJobs = 16
 const maxCheckpoints = 2
 
-export interface DigestServiceOptions extends FileVerificationOptions, NodeContext {
+export interface DigestServiceOptions
+  extends FileVerificationOptions,
+    Pick<NodeContext, 'nodeId' | 'runtime' | 'messenger'> {
   readonly engine: FileVerificationOptions['engine'] & {
     readonly raftSnapshots: RaftSnapshots
     readonly load: CallerLoad

@@ -28,7 +28,6 @@ describe('a leader that has moved', () => {
     const messenger = { address: 'client:1', request } as unknown as MessengerFace
     const nothing = { hints: [], self: null, local: () => undefined, store: async () => {} }
     const keeper = new MapKeeper({
-      nodeId: 'client',
       runtime,
       messenger,
       router,
