@@ -59,8 +59,7 @@ export type { SetAsideData } from './engine/directory/set-aside.js'
 export type { DiskFault } from './engine/disk-watch.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/migrations/upgrade-progress.js'
-export type { DiskReserve } from './engine/space/space-monitor.js'
-export type { DiskSpaceStatus } from './engine/space/space-status.js'
+export type { DiskReserve, DiskSpaceStatus } from './engine/space/space-monitor.js'
 export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'
 export type {
   CorruptFile,

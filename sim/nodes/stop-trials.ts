@@ -13,7 +13,7 @@
 import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } from '../../src/base/errors.js'
 import { type MemberId, nodeOf } from '../../src/base/node-id.js'
 import type { Replica } from '../../src/engine/replica.js'
-import { encodeRetentionEntry } from '../../src/protocol/entries/retention-entry.js'
+import { encodeRetentionEntry } from '../../src/protocol/entries/history-entries.js'
 import { hasQuorum, sameMembers } from '../../src/raft/quorum.js'
 import type { Configuration } from '../../src/raft/types.js'
 import { describeCluster } from './describe-cluster.js'

@@ -30,9 +30,8 @@ import {
   type ShardEntry,
 } from '../protocol/entries/restore-entry.js'
 import type { SavedEntry } from '../protocol/entries/saved-entry.js'
-import { isClaimName } from '../protocol/keys/claim-keys.js'
 import type { IndexGuard } from '../protocol/keys/index-guards.js'
-import { isCatalogName } from '../protocol/keys/reserved-keys.js'
+import { isCatalogName, isClaimName } from '../protocol/keys/reserved-keys.js'
 import { shardOf, shardOfTag } from '../protocol/keys/sharding.js'
 import { isEntryName, viewPrefixOf } from '../view/indexes/index-layout.js'
 import type { BackupOptions, BackupProgress } from './backup.js'

@@ -8,7 +8,7 @@
  *
  * Invariants:
  * 1. Stored data of any version up to `latest` opens. A cluster whose map is below `oldest` runs at `oldest`.
- * 2. A running peer below `oldest` is refused (cluster/discovery/older-members.ts), so nothing up to `oldest` needs a
+ * 2. A running peer below `oldest` is refused (cluster/discovery/seeds.ts), so nothing up to `oldest` needs a
  *    gate.
  *
  * **To change a format** (a command, record, message or method, or a field of one), raise `latest` unless that was done

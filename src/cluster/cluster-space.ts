@@ -17,8 +17,15 @@ import type { DataDirectory } from '../engine/directory/data-directory.js'
 import { statusOf } from '../engine/group-status.js'
 import type { Host } from '../engine/host.js'
 import type { GroupSpace } from '../engine/space/space-gate.js'
-import { type DiskReserve, type Headroom, SpaceMonitor, unlimited } from '../engine/space/space-monitor.js'
-import { type DiskSpaceStatus, describeSpace, spaceNoticeCodes } from '../engine/space/space-status.js'
+import {
+  type DiskReserve,
+  type DiskSpaceStatus,
+  describeSpace,
+  type Headroom,
+  SpaceMonitor,
+  spaceNoticeCodes,
+  unlimited,
+} from '../engine/space/space-monitor.js'
 import { metaGroup } from '../protocol/entries/command.js'
 import type { ClusterContext } from '../shard/router.js'
 import { notifyNode } from '../transport/rpc/node-context.js'

@@ -8,7 +8,7 @@ import { CorruptionError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
-import type { DiskSpaceStatus } from '../engine/space/space-status.js'
+import type { DiskSpaceStatus } from '../engine/space/space-monitor.js'
 import type { Query } from '../transport/rpc/node-context.js'
 
 export const statusMethod = 'status'

@@ -16,7 +16,7 @@ import { CorruptionError } from '../base/errors.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import { type CommandResult, metaGroup } from '../protocol/entries/command.js'
-import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../protocol/entries/run-entry.js'
+import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../protocol/entries/history-entries.js'
 import { ContradictionError, InvariantError } from '../raft/invariant.js'
 import { membersOf, quorumValue, votersOf } from '../raft/quorum.js'
 import {

@@ -3,9 +3,9 @@
  * implemented by the member of a Raft group (replica.ts) and by the local store's replica, which has neither a log nor
  * peers (local-replica.ts).
  */
-
 import { CorruptionError } from '../base/errors.js'
-import type { CommandResult } from '../protocol/entries/command.js'
+import { type CommandResult, stampEntry } from '../protocol/entries/command.js'
+import { type ExpiryItem, encodeExpiryEntry } from '../protocol/entries/expiry-entry.js'
 import { type Refusal, ReplyStatus } from '../protocol/messages/kv-protocol.js'
 import { emptyBody, type ReplyTo } from '../protocol/messages/replies.js'
 import type { Assent, LeadershipEvidence } from '../raft/types.js'
@@ -103,4 +103,16 @@ export function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo)
     default:
       refusal satisfies never
   }
+}
+
+/** Proposes an entry of the leader's own, for which no client waits. Resolves to whether it was applied. */
+export function proposeEntry(replica: ServedReplica, entry: Uint8Array): Promise<boolean> {
+  return new Promise((resolve) => replica.propose(entry, (_results, refusal) => resolve(refusal === null)))
+}
+
+/** Proposes an expiry entry, and resolves to whether it was applied. */
+export function proposeExpiry(replica: ServedReplica, items: readonly ExpiryItem[]): Promise<boolean> {
+  const entry = encodeExpiryEntry(items)
+  stampEntry(entry, replica.logTimeMs())
+  return proposeEntry(replica, entry)
 }

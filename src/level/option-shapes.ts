@@ -2,11 +2,11 @@
  * The options of the abstract-level interface. Other packages add their own options there, so an unknown name passes,
  * unless it resembles one of ours or asks for something that the call would not do.
  */
-
 import { likelyName } from '../base/options/messages.js'
 import { anything, boolean, bytes, defined, number, shape, string } from '../base/options/option-kinds.js'
 import { type IsForeign, type ShapeOf, takeOptions } from '../base/options/options.js'
 import { conditions, expiry, fence, fenced, kvShapes, narrowing, read } from '../kv/option-shapes.js'
+import { toLevelError } from './errors.js'
 
 const encodings = shape({ keyEncoding: anything, valueEncoding: anything })
 const bound = narrowing(anything)
@@ -70,4 +70,21 @@ export const isOfOtherPackage: IsForeign = (name, value, known) => {
 /** Returns the options of the shape. Throws InvalidArgumentError. */
 export function pickOptions<Options extends object>(known: ShapeOf<Options>, options: object): Options {
   return takeOptions(known, options as Options, isOfOtherPackage)
+}
+
+/**
+ * Checks the options of iterators and of `clear` before abstract-level sees them. That library registers an iterator
+ * with the database, or queues it until the database has opened, before it calls our code: an error thrown that late
+ * would break `open` or `close`. It also takes any value that is not an object for "the whole database".
+ *
+ * Returns the options unchanged. Throws a TypeError, as abstract-level does for wrong arguments.
+ */
+export function checkedRange<Options>(call: 'levelIterator' | 'levelClear', options: Options): Options {
+  if (options == null) return options
+  try {
+    pickOptions<object>(levelShapes[call], options)
+  } catch (error) {
+    throw toLevelError(error, undefined)
+  }
+  return options
 }

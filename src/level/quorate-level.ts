@@ -36,7 +36,7 @@ import { opensTag, tagOf } from '../protocol/keys/sharding.js'
 import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
-import { isOfOtherPackage, levelShapes, pickOptions } from './option-shapes.js'
+import { checkedRange, isOfOtherPackage, levelShapes, pickOptions } from './option-shapes.js'
 import type {
   LevelBatchOptions,
   LevelClearOptions,
@@ -51,7 +51,6 @@ import type {
   LevelValueIteratorOptions,
   QuorateLevelOptions,
 } from './options.js'
-import { checkedRange } from './range-options.js'
 import { type AnyLevel, Sublevel } from './sublevel.js'
 
 /** How many keys `clear` deletes concurrently. */

@@ -8,8 +8,7 @@
 
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
 import type { PutOptions } from '../kv/kv.js'
-import { levelShapes, pickOptions } from './option-shapes.js'
-import { checkedRange } from './range-options.js'
+import { checkedRange, levelShapes, pickOptions } from './option-shapes.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
 

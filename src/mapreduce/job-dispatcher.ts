@@ -8,9 +8,11 @@
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
 
+import { join } from 'node:path'
 import { ClosedError, InvalidArgumentError, messageOf } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
+import { isUrl } from '../base/urls.js'
 import { JobCancelledError } from './api/errors.js'
 import type { JobEvent, JobEvents } from './api/events.js'
 import { type CheckedOptions, isGeneratedId } from './api/job-options.js'
@@ -18,20 +20,27 @@ import type { JobResult } from './api/job-result.js'
 import type { RunnerContext } from './api/runner-context.js'
 import { Coordinator } from './coordinator/coordinator.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
-import { createSink } from './create-sink.js'
 import { runInline } from './inline.js'
 import { checkScheme, ObjectAccess } from './objects/object-access.js'
+import { ObjectSink } from './objects/object-sink.js'
+import { ArraySink } from './output/array-sink.js'
+import { DirectorySink } from './output/directory-sink.js'
+import { KvSink } from './output/kv-sink.js'
+import type { Sink } from './output/sink.js'
 import { countsOf } from './plan/reduce-tasks.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
 import { dropReservation, latestRun, reserveRun } from './record/job-ids.js'
 import { JobMovedError, JobRecord, recordOptionsOf } from './record/job-record.js'
-import { canRunAnywhere, specOf, urlsOf } from './record/job-spec.js'
+import { canRunAnywhere, needsModule, specOf, urlsOf } from './record/job-spec.js'
 import { cancelRemoteJob, followRemoteJob, handOverJob, unknownJob } from './remote-job.js'
 import { otherPeers } from './runner-options.js'
 import type { JobObserver, JobRun, RunningJobs } from './running-jobs.js'
+import { declaredViews } from './task/job-views.js'
+import { loadJob } from './task/run-task.js'
 import { storeRetry } from './util/store-retry.js'
+import { ViewSink } from './view-output/view-sink.js'
 import { coordinatorDirectory } from './worker/job-directories.js'
 import type { WorkerService } from './worker/worker-service.js'
 
@@ -228,5 +237,40 @@ export class JobDispatcher {
     if (!this.#jobs.isClosed) return whenAborted(this.#jobs.closing, listener)
     listener()
     return () => {}
+  }
+}
+
+interface SinkContext extends Omit<JobContext, 'makeSink' | 'emit'> {
+  readonly record: JobRecord | undefined
+  /** Aborts when another node must continue the job. */
+  readonly moved: AbortSignal | undefined
+}
+
+/** Creates the sink that receives a job's output. */
+function createSink(context: SinkContext, keys: 'text' | 'bytes'): Sink {
+  const { jobId, record } = context
+  const { job, output } = context.job
+  const directory = join(context.directory, 'parts')
+  switch (output.kind) {
+    case 'folder': {
+      const writer = { name: job, id: jobId, epoch: record?.epoch ?? 1 }
+      return isUrl(output.path)
+        ? new ObjectSink(output, new ObjectAccess(context.jobStorage), { ...writer, directory })
+        : new DirectorySink(output, { ...writer, directory: context.directory })
+    }
+    case 'array':
+      return new ArraySink(output, { directory, jobId, keys })
+    case 'kv': {
+      const lock = { ...context, prefix: output.prefix, generation: jobId, job, timing: context.timing.claim }
+      const isContinued = record !== undefined && record.journal.length > 0
+      return new KvSink(output, { lock, directory, jobId, keys, isContinued })
+    }
+    case 'view': {
+      const loadView = async () => {
+        if (output.declaration !== undefined || !needsModule(context.job)) return output.declaration
+        return (await declaredViews(await loadJob(context.jobs[job]!.href, job), 'writes')).get(undefined)
+      }
+      return new ViewSink(output, { ...context, directory, loadView })
+    }
   }
 }

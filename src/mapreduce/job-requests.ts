@@ -5,7 +5,7 @@
 import { QuorateError } from '../base/errors.js'
 import { JobCancelledError } from './api/errors.js'
 import type { RunnerContext } from './api/runner-context.js'
-import type { IncomingJobs } from './incoming-jobs.js'
+import { type ReducerCounts, withCounts } from './plan/reduce-tasks.js'
 import { Method, RecordMethod } from './protocol/methods.js'
 import {
   cancelRequest,
@@ -13,11 +13,16 @@ import {
   eventsRequest,
   followReply,
   followRequest,
+  type JobSpec,
   maxEventsPerReply,
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
 import { inputRequest, reportReply, reportRequest, sourceMessage, sourceRequest } from './protocol/task-messages.js'
+import { canReach } from './record/job-reach.js'
+import { JobRecord, type OrphanedJob, recordOptionsOf } from './record/job-record.js'
+import { canRunAnywhere, jobOf, needsModule } from './record/job-spec.js'
+import type { NextCheck } from './record/takeovers.js'
 import { followWaitMs } from './remote-job.js'
 import type { RunningJobs } from './running-jobs.js'
 
@@ -83,3 +88,41 @@ export function serveJobRequests(
 
 /** An event with the field by which its message selects its shape. */
 type Wire<Event> = Event extends { readonly type: infer Type } ? Event & { readonly kind: Type } : never
+
+/**
+ * IncomingJobs decides whether this node coordinates a job that was started elsewhere: one that a client hands over, or
+ * one whose coordinator is gone. An accepted job becomes one of the node's RunningJobs.
+ */
+export class IncomingJobs {
+  readonly #context: RunnerContext
+  readonly #jobs: RunningJobs
+
+  constructor(context: RunnerContext, jobs: RunningJobs) {
+    this.#context = context
+    this.#jobs = jobs
+  }
+
+  /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
+  acceptHandover(jobId: string, spec: JobSpec, reducers: ReducerCounts | undefined): boolean {
+    if (this.#jobs.get(jobId) !== undefined) return true
+    if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec) || !this.#hasModuleFor(spec)) return false
+    this.#jobs.launch(jobId, withCounts(jobOf(spec), reducers), { hasRemoteCaller: true })
+    return true
+  }
+
+  /** Continues a job whose coordinator is gone, if this node can run it. */
+  async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<NextCheck> {
+    if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return 'soon'
+    if (!this.#hasModuleFor(orphan.spec) || orphan.spec.input.kind === 'process') return 'never'
+    if (!(await canReach(this.#context, jobId, orphan.spec, this.#jobs.closing))) return 'later'
+    const record = await JobRecord.takeOver(recordOptionsOf(this.#context, jobId, this.#jobs.closing), orphan)
+    if (record === undefined) return 'soon'
+    if (this.#jobs.isClosed) await record.release()
+    else this.#jobs.launch(jobId, jobOf(orphan.spec), { record, previousCoordinator, hasRemoteCaller: true })
+    return 'never'
+  }
+
+  #hasModuleFor(spec: JobSpec): boolean {
+    return !needsModule(spec) || Object.hasOwn(this.#context.jobs, spec.job)
+  }
+}

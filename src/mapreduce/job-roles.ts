@@ -5,9 +5,8 @@
 
 import { whenAborted } from '../base/signals.js'
 import type { RunnerContext } from './api/runner-context.js'
-import { IncomingJobs } from './incoming-jobs.js'
 import { JobDispatcher } from './job-dispatcher.js'
-import { serveJobRequests } from './job-requests.js'
+import { IncomingJobs, serveJobRequests } from './job-requests.js'
 import { Takeovers } from './record/takeovers.js'
 import { otherPeers } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'

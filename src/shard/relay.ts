@@ -11,7 +11,7 @@
 import { Reader, Writer } from '../base/codec.js'
 import { IdMap } from '../base/id-map.js'
 import type { NodeId } from '../base/node-id.js'
-import { admitRequest } from '../protocol/messages/admission.js'
+import { admitRequest } from '../protocol/messages/access.js'
 import { type ReplyStatus, writeRequestHead } from '../protocol/messages/kv-protocol.js'
 import type { ReplyTo } from '../protocol/messages/replies.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger-types.js'

@@ -1,5 +1,5 @@
 /** Describes disk space for the findings. It is a problem only once writes are refused, and never affects readiness. */
-import { describeSpace } from '../engine/space/space-status.js'
+import { describeSpace } from '../engine/space/space-monitor.js'
 import type { NodeStatus } from './node-status.js'
 
 export function spaceWarnings({ diskSpace }: Pick<NodeStatus, 'diskSpace'>): string[] {

@@ -1,5 +1,5 @@
 /** Injected bugs in the migration of an earlier release's state. The fault `crash-in-recovery` makes nodes run it. */
-import { StateMigration } from '../../../src/engine/migrations/state-migration.js'
+import { StateMigration } from '../../../src/engine/migrations/migrate-state.js'
 import type { NodeMutation } from './mutation.js'
 
 export const migrationMutations: readonly NodeMutation[] = [

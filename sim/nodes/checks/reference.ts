@@ -41,6 +41,13 @@ import { isDowntimeEntry, readDowntimeEntry } from '../../../src/protocol/entrie
 import type { WantedLifetime } from '../../../src/protocol/entries/expiry.js'
 import { LeaseAction } from '../../../src/protocol/entries/expiry.js'
 import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/protocol/entries/expiry-entry.js'
+import {
+  isReleaseEntry,
+  isRetentionEntry,
+  isRunEntry,
+  readReleaseEntry,
+  readRetentionEntry,
+} from '../../../src/protocol/entries/history-entries.js'
 import { decodeInteger } from '../../../src/protocol/entries/integer.js'
 import {
   isMoveEntry,
@@ -49,9 +56,6 @@ import {
   type MoveEntry,
   readMoveEntry,
 } from '../../../src/protocol/entries/move-entry.js'
-import { isReleaseEntry, readReleaseEntry } from '../../../src/protocol/entries/release-entry.js'
-import { isRetentionEntry, readRetentionEntry } from '../../../src/protocol/entries/retention-entry.js'
-import { isRunEntry } from '../../../src/protocol/entries/run-entry.js'
 import {
   type KeyCondition,
   readStepResults,
@@ -59,8 +63,8 @@ import {
   StepKind,
   type Transaction,
 } from '../../../src/protocol/entries/transaction.js'
-import { isClaimName } from '../../../src/protocol/keys/claim-keys.js'
 import { accessOf, type KeyWrite, keepExpiry } from '../../../src/protocol/keys/footprint.js'
+import { isClaimName } from '../../../src/protocol/keys/reserved-keys.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import type { ShardOwner } from '../../../src/protocol/messages/kv-protocol.js'
 import { isPinEntry, readPinStep } from '../../../src/protocol/messages/pin-protocol.js'

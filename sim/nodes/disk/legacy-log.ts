@@ -1,7 +1,7 @@
 /** Writes a group's log as directory version 3 stores it, so that its migration can be simulated and tested. */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../../src/base/codec.js'
-import { LegacyKey, legacyKey } from '../../../src/engine/migrations/legacy-log.js'
+import { LegacyKey, legacyKey } from '../../../src/engine/migrations/migrate-log.js'
 import type { LogBase } from '../../../src/engine/storage/log/log-records.js'
 import { encodeConfiguration, encodeEntries } from '../../../src/raft/message-codec.js'
 import type { Entry, HardState } from '../../../src/raft/types.js'

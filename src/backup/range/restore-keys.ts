@@ -10,6 +10,8 @@
  * 3. No key is deleted for its absence from the backup before all puts are done. A call whose puts are refused
  *    therefore does not empty the range.
  * 4. The call keeps no state in the store, so a repetition is an ordinary call.
+ * 5. The range contains no key of a lock, a job, an index or a queue. Their revisions and versions have a meaning,
+ *    which a put cannot restore.
  */
 import type { RestoreSource } from '../../base/archive-types.js'
 import { inBackground } from '../../base/background.js'
@@ -17,16 +19,21 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { runtimeOf } from '../../base/runtime.js'
 import { closingSignals, linkSignals, signalOf } from '../../base/signals.js'
+import { rangeOf } from '../../kv/calls/ranges.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
 import { guardsOf } from '../../kv/guard-backend.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { SavedEntry } from '../../protocol/entries/saved-entry.js'
-import { contains } from '../../protocol/keys/footprint.js'
-import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
+import { contains, type TextRange } from '../../protocol/keys/footprint.js'
+import { isCatalogName, ownPrefix } from '../../protocol/keys/reserved-keys.js'
 import { forEachChunk } from '../../view/chunks.js'
+import { declarationOf } from '../../view/declaration.js'
 import { checkCoveredTypes } from '../../view/deleted-types.js'
+import type { StoreBounds, ViewFormat } from '../../view/format.js'
 import { type Catalog, currentRecords, describeView, emptyCatalog, parseCatalog } from '../../view/indexes/catalog.js'
 import { buildIndexes } from '../../view/indexes/index-build.js'
 import { viewPrefixOf } from '../../view/indexes/index-layout.js'
+import { IndexSet } from '../../view/indexes/index-set.js'
 import { indexedViewsIn, resetIndexes } from '../../view/indexes/stored-indexes.js'
 import type { Bounds } from '../../view/key-parts.js'
 import { BackupReader, type RestoreInput } from '../input.js'
@@ -35,7 +42,6 @@ import { writeIndexed, writePlain } from './apply.js'
 import { IndexCheck } from './index-check.js'
 import { compare, type Outcome, Plan, pairsOf, writeOf } from './plan.js'
 import { type NamedEntry, SortedEntries } from './sorted-entries.js'
-import { overlaps, type Target, targetOf } from './target.js'
 import type { RestoreKeysOptions, RestoreKeysProgress, RestoreKeysSummary } from './types.js'
 
 type Options = RestoreKeysOptions & Bounds
@@ -230,4 +236,48 @@ class RangeRestore {
     // A cluster that is being upgraded from 0.4.0 has no guards, so a build may have missed some of the writes.
     for (const view of this.#bypassed) await resetIndexes(kv, view, wait)
   }
+}
+
+export interface Target {
+  readonly kv: ExtendedKV
+  readonly range: TextRange
+  /** The same range, as options of a scan. */
+  readonly bounds: StoreBounds
+  readonly format: ViewFormat<unknown, unknown> | undefined
+  /** The indexes that the view declares. The writes maintain them, and no others. */
+  readonly set: IndexSet | undefined
+}
+
+/** The second is that of queue/records.ts, which lies above this layer. */
+const reservedPrefixes = [ownPrefix, 'queues/']
+
+/** Whether a key of the range can start with the prefix. */
+export function overlaps({ gte, lt }: TextRange, prefix: string): boolean {
+  return gte.startsWith(prefix) || (gte < prefix && (lt === null || prefix < lt))
+}
+
+/**
+ * Converts the store or view of `restoreKeys`, and its range, to keys of the store.
+ *
+ * Throws InvalidArgumentError.
+ */
+export function targetOf(storeOrView: object, given: Bounds): Target {
+  const { kv = storeOrView as ExtendedKV, format, indexes = [] } = declarationOf(storeOrView) ?? {}
+  const own = format?.withPrefix(given) ?? (given as StoreBounds)
+  const { gte, lt } = rangeOf(own)
+  const range = { gte: toLatin1(gte), lt: lt && toLatin1(lt) }
+  const reserved = reservedPrefixes.find((prefix) => overlaps(range, prefix))
+  if (reserved !== undefined)
+    throw new InvalidArgumentError(
+      `The range includes keys under "${reserved}", which can be restored only into a new store: pass a \`prefix\` of your own keys`,
+    )
+  // The prefix "tenant1" also covers "tenant10". A prefix of parts matches only whole parts.
+  const text = format?.hasParts && given.prefix === undefined ? format.prefix : own.prefix
+  const hasBounds = (given.gt ?? given.gte ?? given.lt ?? given.lte) !== undefined
+  if (!hasBounds && typeof text === 'string' && /[\p{L}\p{M}\p{N}]$/u.test(text))
+    throw new InvalidArgumentError(
+      `The prefix ${JSON.stringify(text)} would include keys such as ${JSON.stringify(`${text}0`)}: end it with a separator such as "/", or pass a range with bounds`,
+    )
+  const set = indexes.length === 0 ? undefined : new IndexSet(kv, format!, indexes)
+  return { kv, range, bounds: { gte, lt: lt ?? undefined }, format, set }
 }

@@ -1,6 +1,6 @@
 /**
  * The restore with which a cluster starts (`bootstrap.restoreFrom`). The first cluster map names the backup, which
- * keeps the data groups from serving (src/engine/service/restore-gate.ts). InitialRestorer then runs an ordinary
+ * keeps the data groups from serving (src/engine/service/shard-gate.ts). InitialRestorer then runs an ordinary
  * restore, and records its end in the map.
  *
  * Invariants:

@@ -22,8 +22,7 @@ import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import { isSameAddress } from '../discovery/advertised-address.js'
-import { checkRunningCluster } from '../discovery/older-members.js'
-import { describeSeed } from '../discovery/seeds.js'
+import { checkRunningCluster, describeSeed } from '../discovery/seeds.js'
 import { decodeStatus, type PeerStatus, statusMethod } from '../peer-status.js'
 import { checkIdNotInUse, randomDirectoryId } from './startup.js'
 

@@ -1,16 +1,22 @@
-/** Discovers a cluster through seeds: nodes of which only the address is known. */
-
+/**
+ * Discovers a cluster through seeds: nodes of which only the address is known. It keeps this node out of a running
+ * cluster that is below the oldest supported protocol version. The messenger is the second line of defence: it
+ * exchanges no Raft messages with such members, even if they were unreachable at the start.
+ *
+ * Invariant: that verdict rests on a map that a running peer has described, never on a stored one. Nodes of this
+ * release describe their cluster at the oldest supported version or above, so a cluster of any release can start after
+ * a full stop.
+ */
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
-import { checkPeerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
+import { checkPeerVersion, firstProtocolVersion, oldestRelease, protocol } from '../../base/protocol.js'
 import { hedge, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
-import type { ClusterMap } from '../../shard/map/cluster-map.js'
+import { type ClusterMap, isOutdated } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger, MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import { checkRunningCluster } from './older-members.js'
 
 const describeTimeoutMs = 500
 /** How long to wait for one seed before asking the next as well. */
@@ -123,5 +129,17 @@ export async function describeCluster(
     {
       cause: failure,
     },
+  )
+}
+
+/** Throws RefusedError `WRONG_PROTOCOL`, with the upgrade step, if the map that a peer has described is too old. */
+export function checkRunningCluster(map: ClusterMap): void {
+  if (!isOutdated(map)) return
+  const older = map.nodes
+    .filter(({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion < protocol.oldest)
+    .map(({ id }) => id)
+  throw new RefusedError(
+    'WRONG_PROTOCOL',
+    `Incompatible release: cluster ${map.clusterId} is running at protocol version ${map.protocolVersion ?? firstProtocolVersion}, but this release needs version ${protocol.oldest}. Stop all its members, and then start them with this release. To avoid that stop, run quorate ${oldestRelease} here for now, and upgrade these members to it one at a time, or remove them with its command if they are gone: ${older.join(', ')}`,
   )
 }

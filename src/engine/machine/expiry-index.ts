@@ -15,7 +15,7 @@
 import { CorruptionError } from '../../base/errors.js'
 import type { StoredExpiry } from '../../protocol/entries/expiry.js'
 import { ExpiryKind } from '../../protocol/entries/expiry-entry.js'
-import { isClaimName } from '../../protocol/keys/claim-keys.js'
+import { isClaimName } from '../../protocol/keys/reserved-keys.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { Pins } from './pins/pins.js'

@@ -15,11 +15,16 @@ import { isBarrierEntry, readBarrierEntry } from '../../protocol/entries/barrier
 import { type CommandResult, readBatch } from '../../protocol/entries/command.js'
 import { isDowntimeEntry, readDowntimeEntry } from '../../protocol/entries/downtime-entry.js'
 import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../../protocol/entries/expiry-entry.js'
+import {
+  isReleaseEntry,
+  isRetentionEntry,
+  isRunEntry,
+  readReleaseEntry,
+  readRetentionEntry,
+  readRunEntry,
+} from '../../protocol/entries/history-entries.js'
 import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/move-entry.js'
-import { isReleaseEntry, readReleaseEntry } from '../../protocol/entries/release-entry.js'
 import { isRestoreEntry, readRestoreEntry } from '../../protocol/entries/restore-entry.js'
-import { isRetentionEntry, readRetentionEntry } from '../../protocol/entries/retention-entry.js'
-import { isRunEntry, readRunEntry } from '../../protocol/entries/run-entry.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
 import { isPinEntry, readPinStep } from '../../protocol/messages/pin-protocol.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'

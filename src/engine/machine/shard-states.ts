@@ -14,7 +14,7 @@
  */
 
 import type { DowntimeEntry } from '../../protocol/entries/downtime-entry.js'
-import { isClaimName } from '../../protocol/keys/claim-keys.js'
+import { isClaimName } from '../../protocol/keys/reserved-keys.js'
 import { InvariantError } from '../../raft/invariant.js'
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'

@@ -24,6 +24,7 @@ import {
 } from '../../protocol/entries/downtime-entry.js'
 import { OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
 import type { ServedReplica } from '../served-replica.js'
+import { proposeEntry } from '../served-replica.js'
 import {
   clocksToSave,
   confirmedMs,
@@ -35,7 +36,6 @@ import {
 } from './clock-readings.js'
 import { isServing } from './corrupt-replica.js'
 import { deleteOverdueKeys, wouldExpireKeys } from './overdue-keys.js'
-import { proposeEntry } from './proposals.js'
 
 const dayMs = 86_400_000
 /** A sole voter counts a downtime of up to this long without being told to. */

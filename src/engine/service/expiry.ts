@@ -30,12 +30,11 @@ import { readDeadline } from '../machine/expiry-index.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { ServedReplica } from '../served-replica.js'
-import { readOrReport } from '../served-replica.js'
+import { proposeExpiry, readOrReport } from '../served-replica.js'
 import type { Contention } from './contention.js'
 import { isServing, readLeaseValues } from './corrupt-replica.js'
 import type { HistoryReaders } from './history-readers.js'
 import type { IndexExpiry } from './index-expiry.js'
-import { proposeExpiry } from './proposals.js'
 
 /** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
 const checkIntervalMs = 500

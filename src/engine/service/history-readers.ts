@@ -8,7 +8,7 @@
  * 3. The number of readers is limited.
  */
 import { getOrCreate } from '../../base/get-or-create.js'
-import { encodeReleaseEntry } from '../../protocol/entries/release-entry.js'
+import { encodeReleaseEntry } from '../../protocol/entries/history-entries.js'
 import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../protocol/messages/watch-protocol.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { ServedReplica } from '../served-replica.js'

@@ -9,8 +9,7 @@ import { type ExpiryItem, ExpiryKind, isExpired } from '../../protocol/entries/e
 import { isEntryName } from '../../view/indexes/index-layout.js'
 import { countsDowntime, type Deadline, readDeadline } from '../machine/expiry-index.js'
 import type { ServedReplica } from '../served-replica.js'
-import { readOrReport } from '../served-replica.js'
-import { proposeExpiry } from './proposals.js'
+import { proposeExpiry, readOrReport } from '../served-replica.js'
 
 const maxItemsPerEntry = 256
 /** Callers are waiting, so several shards share each sync of the log. */

@@ -1,13 +1,16 @@
 /**
- * ShardGate decides whether a group may serve the shards of a request.
+ * ShardGate decides whether a group may serve the shards of a request: it must own them, and lack no keys of a backup.
  *
- * Invariant: a group reads and writes only the shards that it owns according to its own log. A request for another
- * shard is redirected to the owner, and a request for a shard that is moving in waits for it.
+ * Invariants:
+ * 1. A group reads and writes only the shards that it owns according to its own log. A request for another shard is
+ *    redirected to the owner, and a request for a shard that is moving in waits for it.
+ * 2. In a cluster that was bootstrapped from a backup, a data group serves nothing before its restore has ended. The
+ *    first cluster map says so already, so there is no moment at which the empty group serves.
  */
-
 import { Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import { metaGroup } from '../../protocol/entries/command.js'
 import type { Limits } from '../../protocol/limits.js'
 import {
   Consistency,
@@ -17,11 +20,10 @@ import {
   type ShardOwners,
   writeOwners,
 } from '../../protocol/messages/kv-protocol.js'
-import type { Ownership } from '../../protocol/messages/ownership.js'
+import type { InitialRestore, Ownership } from '../../protocol/messages/ownership.js'
 import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
-import type { ServedReplica } from '../served-replica.js'
-import { refuse } from '../served-replica.js'
+import { refuse, type ServedReplica } from '../served-replica.js'
 import type { Contention } from './contention.js'
 
 /** What the parts of KvService share. */
@@ -128,4 +130,26 @@ export class ShardGate {
         .view(),
     )
   }
+}
+
+/** @internal Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
+export function isRestoring(
+  { group, machine: { restoration } }: Pick<ServedReplica, 'group' | 'machine'>,
+  restore: InitialRestore | undefined,
+): boolean {
+  return restoration.isOpen || (restore?.isDone === false && group !== metaGroup && !restoration.isDone)
+}
+
+/**
+ * @internal Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying its log
+ * after a crash, and would answer a stale read from its empty state. Groups that were added later have no initial shards
+ * and no restore. A current leader has applied everything, so a group that was recovered without data still serves.
+ */
+export function lagsBehindRestore(
+  { group, machine, isCurrent }: ServedReplica,
+  cluster: { readonly restore?: InitialRestore | undefined; shardsOf(group: number): readonly number[] },
+): boolean {
+  return (
+    cluster.restore !== undefined && !isCurrent && !machine.restoration.isDone && cluster.shardsOf(group).length > 0
+  )
 }

@@ -15,7 +15,7 @@
 import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { encodeRetentionEntry } from '../../protocol/entries/retention-entry.js'
+import { encodeRetentionEntry } from '../../protocol/entries/history-entries.js'
 import type { Refusal, RequestHead } from '../../protocol/messages/kv-protocol.js'
 import { ReplyStatus } from '../../protocol/messages/kv-protocol.js'
 import { emptyBody, type ReplyTo } from '../../protocol/messages/replies.js'

@@ -3,8 +3,14 @@
 import type { ReportNotice } from '../../base/notice-fields.js'
 import { warnOnce } from '../../base/warn-once.js'
 import type { GroupSpace } from './space-gate.js'
-import { type Headroom, SpaceMonitor, type SpaceMonitorOptions } from './space-monitor.js'
-import { type DiskSpaceStatus, describeSpace, spaceNoticeCodes } from './space-status.js'
+import {
+  type DiskSpaceStatus,
+  describeSpace,
+  type Headroom,
+  SpaceMonitor,
+  type SpaceMonitorOptions,
+  spaceNoticeCodes,
+} from './space-monitor.js'
 
 export class LocalSpace implements GroupSpace {
   readonly monitor: SpaceMonitor

@@ -1,16 +1,16 @@
 /**
- * SpaceMonitor follows the free space of this node's volume, and decides whether it is low or full.
+ * SpaceMonitor follows the free space of this node's volume, and decides whether it is low or full. This file also
+ * describes those states.
  *
  * Invariants:
  * 1. The state worsens at once. It improves only after the free space has stayed well above the threshold for a while,
  *    because flushes and compactions make it fluctuate.
- * 2. The volume is measured more often as it approaches the reserve, so that no writer gets far between two measurements.
+ * 2. The volume is measured more often as it approaches the reserve, so that no writer gets far between two
+ *    measurements.
  */
-
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { DiskSpaceStatus } from './space-status.js'
 import { defaultReserve, type Volume } from './volume.js'
 
 /** The disk space that is kept free for deletes, locks and compactions. The smaller of the two limits applies. */
@@ -128,3 +128,27 @@ export class SpaceMonitor {
     this.#loop.close()
   }
 }
+
+/** The space on the volume of a data directory. */
+export interface DiskSpaceStatus {
+  /** `low` is an early warning. `full` means that the free space has fallen below the reserve, and not recovered yet. */
+  readonly state: 'ok' | 'low' | 'full'
+  /** The free bytes that are kept in reserve; 0 with `diskReserve: false`. */
+  readonly reserveBytes: number
+  /** The free bytes below which the state is `low`. */
+  readonly warningBytes: number
+  /** The free bytes at which the state `full` ends. */
+  readonly resumeBytes: number
+}
+
+/** Describes a state for a log or a status. It names only thresholds, so the text is stable while the state lasts. */
+export function describeSpace({ state, reserveBytes, warningBytes, resumeBytes }: DiskSpaceStatus): string {
+  if (state === 'ok') return 'the disk has enough free space again'
+  return state === 'low'
+    ? `disk space is low: it has fallen below ${mebibytes(warningBytes)}, of which ${mebibytes(reserveBytes)} are reserved; delete data or enlarge the volume`
+    : `disk space has fallen below the reserve of ${mebibytes(reserveBytes)}, or a quota is used up; delete data or enlarge the volume until more than ${mebibytes(resumeBytes)} are free`
+}
+
+const mebibytes = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MiB`
+
+export const spaceNoticeCodes = { ok: 'DISK_SPACE_OK', low: 'DISK_SPACE_LOW', full: 'DISK_SPACE_FULL' } as const

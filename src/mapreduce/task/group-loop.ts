@@ -1,17 +1,21 @@
 /**
- * The loop that calls a job's `reduce` for each key, in a reduce task or in `quorate reduce`.
+ * The loop that calls a job's `reduce` for each key, in a reduce task or in `quorate reduce`. It presents the values as
+ * an array, or as an iterator if the job sets `streamValues`.
  *
- * Invariant: the next group is read only when `reduce` has finished, because all groups read from the same cursor.
+ * Invariants:
+ * 1. The next group is read only when `reduce` has finished, because all groups read from the same cursor.
+ * 2. An array is refused while it is being built, before it can fill the heap.
+ * 3. An iterator never looks empty because it has been used up. It throws instead.
  */
-
 import { asBuffer, isBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/options/options.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
+import { usableHeapBytes } from '../formats/record-size.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import type { MergedGroups } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
 import { requirePresent } from '../util/present-values.js'
-import { collectValues, StreamedValues } from './reduce-values.js'
 
 export type Group = readonly [key: JobKey, values: IterableIterator<unknown>]
 
@@ -102,3 +106,55 @@ function hasBytes(value: unknown): boolean {
 function isPromise(value: unknown): value is PromiseLike<unknown> {
   return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
 }
+
+/**
+ * The rest of the heap is for the copy that V8 makes of a growing array, for errors of the estimate, and for `reduce`.
+ * The upper bound keeps an array of numbers below the length at which V8 aborts the process.
+ */
+const maxArrayBytes = Math.min(usableHeapBytes / 4, 512 * 2 ** 20)
+
+/** @throws InvalidArgumentError `TOO_MANY_VALUES` */
+function collectValues(values: Iterator<unknown>): unknown[] {
+  const all: unknown[] = []
+  let bytes = 0
+  for (let next = values.next(); !next.done; next = values.next()) {
+    bytes += estimateBytes(next.value)
+    if (bytes > maxArrayBytes)
+      throw new InvalidArgumentError(
+        `the values of this key take more than ${Math.floor(maxArrayBytes / 2 ** 20)} MiB as an array: ` +
+          'set `streamValues: true` in the job and iterate over them once, or add `combine`',
+        'TOO_MANY_VALUES',
+      )
+    all.push(next.value)
+  }
+  return all
+}
+
+class StreamedValues extends Iterator<unknown> {
+  #values: Iterator<unknown> | undefined
+
+  constructor(values: Iterator<unknown>) {
+    super()
+    this.#values = values
+  }
+
+  override next(): IteratorResult<unknown> {
+    if (this.#values === undefined) throw notAnArray('can be read only once, and only while reduce runs')
+    const next = this.#values.next()
+    if (next.done) this.#values = undefined
+    return next
+  }
+
+  /** Without this, a count would be undefined, which `reduce` may return. */
+  get length(): never {
+    throw notAnArray('have no length')
+  }
+
+  /** Cuts off any code that has kept the iterator, because its source is moving on to another key. */
+  static end(values: StreamedValues): void {
+    values.#values = undefined
+  }
+}
+
+const notAnArray = (problem: string): InvalidArgumentError =>
+  new InvalidArgumentError(`streamed values ${problem}: remove \`streamValues\` from the job to get an array`)

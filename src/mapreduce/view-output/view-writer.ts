@@ -10,24 +10,25 @@
  * 4. A key is skipped only if it has the output's value and is known to be permanent. Its index entries were committed
  *    with that value, and a concurrent write to it counts as later than the job's.
  */
-
 import { asBuffer, commonLength, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import type { Fence, KeyValue } from '../../kv/kv.js'
+import type { Fence, KeyValue, KV } from '../../kv/kv.js'
 import { getStates } from '../../kv/partitions.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
+import { GuardSet, type IndexGuard } from '../../protocol/keys/index-guards.js'
 import type { WriteLimits } from '../../protocol/limits.js'
 import { chunksOf, forEachChunk, runStep, type Step } from '../../view/chunks.js'
 import type { ViewDeclaration } from '../../view/declaration.js'
 import { describeParts, type StoreBounds, ViewFormat } from '../../view/format.js'
-import { emptyCatalog, isLive, parseCatalog } from '../../view/indexes/catalog.js'
+import { emptyCatalog, type IndexRecord, isLive, parseCatalog } from '../../view/indexes/catalog.js'
 import { bypassError, findRequired } from '../../view/indexes/guards.js'
+import { rootOf, viewPrefixOf } from '../../view/indexes/index-layout.js'
 import { track } from '../../view/indexes/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../view/indexes/index-set.js'
+import { listCatalogs } from '../../view/indexes/stored-indexes.js'
 import type { ViewOutput } from '../api/output.js'
 import { batchesOf, PairSorter, type SortedPair } from '../output/pair-sorter.js'
 import { TimeSlice } from '../util/time-slice.js'
-import { findOverlappingIndexes, type OverlappingIndexes } from './overlapping-index.js'
 
 /** The size of a transaction, and of a read of several keys. Each `bytesPerKey` of a value count as one more key. */
 const keysPerStep = 500
@@ -305,4 +306,26 @@ const weightOf = ({ value }: Pick<Change, 'value'>): number => 1 + (value?.lengt
 function compare(left: Uint8Array, right: Uint8Array): number {
   const at = commonLength(left, right)
   return (left[at] ?? -1) - (right[at] ?? -1)
+}
+
+type OverlappingIndexes = GuardSet<IndexGuard & { readonly index: IndexRecord }>
+
+/**
+ * Finds the indexes that a job's output could bypass, because they belong to a view with a shorter or a longer prefix.
+ *
+ * Returns the other views that would refuse a put, each with one of its indexes.
+ */
+async function findOverlappingIndexes(kv: KV, prefix: string, signal: AbortSignal): Promise<OverlappingIndexes> {
+  const found: OverlappingIndexes = new GuardSet()
+  const get = (key: Uint8Array) => kv.get(key, { signal })
+  const add = async (entry: KeyValue | undefined) => {
+    if (entry === undefined) return
+    const root = toLatin1(entry.key)
+    const index = await findRequired(root, parseCatalog(entry)!.indexes.filter(isLive), get)
+    if (index !== undefined) found.set({ prefix: viewPrefixOf(root), revision: entry.revision, index })
+  }
+  await Promise.all(Array.from(prefix, (_, length) => get(fromLatin1(rootOf(prefix.slice(0, length)))).then(add)))
+  for await (const { root, entry } of listCatalogs(kv, { prefix: fromLatin1(prefix) }, { signal }))
+    if (root !== rootOf(prefix)) await add(entry)
+  return found
 }

@@ -1,6 +1,6 @@
 /**
- * Access control for KV requests from clients with restricted permissions. transport/rpc/messenger.ts controls which
- * other messages such a client may send.
+ * Admits the KV requests from the network, whether this node serves or relays them, and enforces the permissions of
+ * restricted clients. transport/rpc/messenger.ts controls which other messages such a client may send.
  *
  * Invariants:
  * 1. Anything that is not known to be permitted is refused. This covers every key that a request names, because
@@ -10,10 +10,10 @@
  * 4. A read-only client can neither lock nor reserve. It delays writers only by its share of holds (pin-service.ts).
  * 5. A client's prefix also covers the indexes of the views under that prefix.
  */
-
 import { createHash } from 'node:crypto'
 import { asBuffer, fromLatin1, prefixEnd } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
+import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import type { Rights } from '../../transport/transport.js'
 import { type Command, CommandType, metaShard, readBatch } from '../entries/command.js'
 import { partsOf, readStep, StepAction } from '../entries/commit-step.js'
@@ -21,8 +21,18 @@ import { readTransaction, StepKind } from '../entries/transaction.js'
 import { type Access, isEmptyRange, type TextRange, textRangeOf } from '../keys/footprint.js'
 import type { KeyRange } from '../keys/range-index.js'
 import { indexPrefix, jobRecordPrefix } from '../keys/reserved-keys.js'
-import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from './kv-protocol.js'
+import {
+  encodePartIndexes,
+  type ReadKey,
+  ReplyStatus,
+  type RequestHead,
+  RequestKind,
+  readReadKeys,
+  readRequestHead,
+  readScanRequest,
+} from './kv-protocol.js'
 import { encodePinStep, readPinnedRead, readPinStep } from './pin-protocol.js'
+import type { ReplyTo } from './replies.js'
 import { readReservation, readValidation } from './transaction-protocol.js'
 import { readWatchRequest } from './watch-protocol.js'
 
@@ -142,4 +152,32 @@ function isRangeWithin(prefix: Buffer, { gte, lt }: KeyRange): boolean {
   if (!startsWith(gte, prefix) || lt === null) return false
   // A scan of the whole prefix ends at `prefixEnd`, which does not itself start with the prefix.
   return startsWith(lt, prefix) || Buffer.compare(lt, prefixEnd(prefix) ?? Buffer.alloc(0)) <= 0
+}
+
+/** All replies share it, because the messenger copies what it sends. */
+const replyWriter = new Writer(4096)
+
+/**
+ * Decodes a request, and enforces its sender's permissions. Returns null if it has refused the request. Throws
+ * CorruptionError if the request is malformed.
+ */
+export function admitRequest(
+  messenger: MessengerFace,
+  from: Sender,
+  reader: Reader,
+): { readonly head: RequestHead; readonly payload: Uint8Array; readonly reply: ReplyTo } | null {
+  const head = readRequestHead(reader, from.nodeId)
+  const reply: ReplyTo = (status, body) => {
+    replyWriter.reset()
+    replyWriter.varint(head.requestId).u8(status)
+    const written = typeof body === 'function' ? body(replyWriter) : replyWriter.raw(body)
+    messenger.send(from.address, Channel.kvReply, written.view())
+  }
+  const payload = reader.raw(reader.remaining)
+  const permissions = from.identity?.rights
+  if (permissions === undefined) return { head, payload, reply }
+  const refused = refusedParts(permissions, head.kind, payload)
+  if (refused.length === 0) return { head, payload: scopedPayload(permissions, head.kind, payload), reply }
+  reply(ReplyStatus.notAllowed, encodePartIndexes(refused))
+  return null
 }

@@ -9,7 +9,7 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { readList } from '../entries/commit-step.js'
-import { readRun, runBytes, writeRun } from '../entries/run-entry.js'
+import { readRun, runBytes, writeRun } from '../entries/history-entries.js'
 import type { KeyRange } from '../keys/range-index.js'
 
 /** How long the poll of an idle client with few groups waits. Its loss cannot be noticed any sooner. */

@@ -20,7 +20,7 @@ import { RefusedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
-import { noRun } from '../../protocol/entries/run-entry.js'
+import { noRun } from '../../protocol/entries/history-entries.js'
 import {
   type HistoryEvent,
   HistoryMissingError,

@@ -5,7 +5,7 @@
  * Invariant: a position takes the run of a page only if the poll has carried the position's claim. The new run then
  * vouches for everything that the old one did.
  */
-import { noRun } from '../../protocol/entries/run-entry.js'
+import { noRun } from '../../protocol/entries/history-entries.js'
 import type { OldestPosition, RunClaim } from '../../protocol/messages/watch-protocol.js'
 
 export interface Position {

@@ -6,7 +6,7 @@
  */
 import { inBackground } from '../../base/background.js'
 import { detached } from '../../base/detached.js'
-import { noRun } from '../../protocol/entries/run-entry.js'
+import { noRun } from '../../protocol/entries/history-entries.js'
 import type { Position, Positions } from './watch-positions.js'
 import type { WatchSubscriber } from './watch-types.js'
 

@@ -13,7 +13,7 @@ import {
   writeBatchHeader,
   writeCommand,
 } from '../../../src/protocol/entries/command.js'
-import { encodeRetentionEntry } from '../../../src/protocol/entries/retention-entry.js'
+import { encodeRetentionEntry } from '../../../src/protocol/entries/history-entries.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from './state-owner.js'

@@ -3,7 +3,7 @@
  * the nodes only in public ways, so it applies unchanged to each new entry of `releaseCommits`.
  */
 import { expect } from 'chai'
-import { noRun } from '../../../src/protocol/entries/run-entry.js'
+import { noRun } from '../../../src/protocol/entries/history-entries.js'
 import { decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { until } from '../../support/conditions.js'

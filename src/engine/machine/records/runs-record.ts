@@ -1,7 +1,7 @@
 /** RunsRecord stores the runs that have written a shard (../watch/runs.ts). A group's own record has only `latest`. */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { readList } from '../../../protocol/entries/commit-step.js'
-import { readRun, runBytes, writeRun } from '../../../protocol/entries/run-entry.js'
+import { readRun, runBytes, writeRun } from '../../../protocol/entries/history-entries.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export type EndedRun = readonly [run: number, lastRevision: number]

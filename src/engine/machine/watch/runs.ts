@@ -9,7 +9,7 @@
  * 2. The list starts again when the retention does, because it does not know who has written in between.
  * 3. The records depend only on the log, and do not exist before its first run entry.
  */
-import { noRun } from '../../../protocol/entries/run-entry.js'
+import { noRun } from '../../../protocol/entries/history-entries.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import { RecordType, runKey, shardPrefix } from '../records/records.js'
 import { RunsRecord } from '../records/runs-record.js'

@@ -15,7 +15,7 @@
  * 6. A page names a run as it was when its position could be revealed. A local store may still lose a later one.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import { noRun } from '../../../protocol/entries/run-entry.js'
+import { noRun } from '../../../protocol/entries/history-entries.js'
 import type { RangeIndex } from '../../../protocol/keys/range-index.js'
 import type { Refusal } from '../../../protocol/messages/kv-protocol.js'
 import {

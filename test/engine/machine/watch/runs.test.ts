@@ -6,8 +6,7 @@ import { RecordType, shardPrefix } from '../../../../src/engine/machine/records/
 import { maxEndedRuns } from '../../../../src/engine/machine/watch/runs.js'
 import { WatchLists } from '../../../../src/engine/machine/watch/watch-lists.js'
 import { CommandType, stampEntry } from '../../../../src/protocol/entries/command.js'
-import { encodeRetentionEntry } from '../../../../src/protocol/entries/retention-entry.js'
-import { encodeRunEntry } from '../../../../src/protocol/entries/run-entry.js'
+import { encodeRetentionEntry, encodeRunEntry } from '../../../../src/protocol/entries/history-entries.js'
 import type { WatchRequest, WatchSection } from '../../../../src/protocol/messages/watch-protocol.js'
 import {
   encodeCommands,
