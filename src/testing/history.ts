@@ -46,6 +46,7 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv/kv.js'
+import { UpdateOrder } from '../kv/order/update-order.js'
 import { testingShapes } from './option-shapes.js'
 
 /**
@@ -450,10 +451,11 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    getOrPut: (key, value, options) => getOrPut({ kv: recorded, runtime: clock }, key, value, options),
-    update: (key, change, options) => update({ kv: recorded, runtime: clock }, key, change, options),
+    getOrPut: (key, value, options) => getOrPut(conveniences, key, value, options),
+    update: (key, change, options) => update(conveniences, key, change, options),
     count: (options) => kv.count(options),
   }
+  const conveniences = { kv: recorded, runtime: clock, updates: new UpdateOrder({ kv: recorded }) }
   checkedMethods(recorded)
   return recorded
 }

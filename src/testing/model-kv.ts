@@ -24,18 +24,11 @@ import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import { copyBytes } from '../kv/calls/copies.js'
 import { checkSignal, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
-import {
-  type ConvenienceOptions,
-  getOrPut,
-  keysOf,
-  stepOptions,
-  update,
-  valuesOf,
-} from '../kv/calls/kv-conveniences.js'
+import { getOrPut, keysOf, stepOptions, update, valuesOf } from '../kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.js'
 import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.js'
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
-import { touch, updateMany } from '../kv/calls/store-calls.js'
+import { type StoreCallOptions, touch, updateMany } from '../kv/calls/store-calls.js'
 import type { Turns } from '../kv/calls/turns.js'
 import { type GuardBackend, guardBackend } from '../kv/guard-backend.js'
 import type {
@@ -64,11 +57,12 @@ import type {
   WriteResult,
 } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
+import { UpdateOrder } from '../kv/order/update-order.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
-import { type OrderingBackend, orderingBackend, type TransactionBackend } from '../kv/transactions/backend.js'
+import type { TransactionBackend } from '../kv/transactions/backend.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { runUpdate } from '../kv/transactions/run-update.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
@@ -86,6 +80,7 @@ import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import { clear } from '../view/clear.js'
 import { admitPlainWrite } from '../view/indexes/guards.js'
+import { type OrderingBackend, orderingBackend } from '../view/indexes/write-order.js'
 import type { ClearOptions, ManyUpdater, Store } from '../view/store.js'
 import { type ValueCodec, View } from '../view/view.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'
@@ -196,6 +191,8 @@ export class ModelKV implements Store {
   requestsSent = 0
   readonly #options: ResolvedOptions<Omit<ModelKVOptions, 'faults' | 'store'>>
   readonly #turns: Turns
+  readonly #updates: UpdateOrder
+  readonly #touches: UpdateOrder
   readonly #arguments: StoreArguments
   readonly #watches: WatchHub
   /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
@@ -223,6 +220,8 @@ export class ModelKV implements Store {
     workOf(this).requestTimeoutMs = this.#options.requestTimeoutMs
     workOf(this).batchLimits = this.#options
     this.#turns = modelTurns(this.#options.runtime)
+    this.#updates = new UpdateOrder({ kv: this, turns: this.#turns })
+    this.#touches = new UpdateOrder({ kv: this, turns: modelTurns(this.#options.runtime) })
     this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({
       runtime: options.runtime,
@@ -462,12 +461,13 @@ export class ModelKV implements Store {
     return new View(this, prefix, values)
   }
 
-  get #conveniences(): ConvenienceOptions {
+  get #conveniences(): StoreCallOptions {
     return {
       kv: this,
       ...this.#options,
       check: this.#arguments.checkTxn,
-      turns: this.#turns,
+      updates: this.#updates,
+      touches: this.#touches,
       inTransaction: (keys, change, options) => runUpdate(this.#transactions, keys, change, options),
     }
   }

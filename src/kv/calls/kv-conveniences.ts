@@ -33,12 +33,7 @@ import type {
 import { kvShapes } from '../option-shapes.js'
 import { BatchSize } from './batch-size.js'
 import { copy, copyBytes, leastBytesOf } from './copies.js'
-import { type Turn, type Turns, writesOf } from './turns.js'
 import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
-
-const maxTurnMs = 1000
-/** An update that has lost this often to other processes joins a commit queue, which reserves the key. */
-const maxLosses = 3
 
 /** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
@@ -52,9 +47,7 @@ export interface ConvenienceOptions {
    */
   readonly check?: (request: TxnRequest, options: FenceOptions) => void
   readonly awaitWithin?: AwaitWithin
-  /** The queue of contending updates. Without it, they retry at once. */
-  readonly turns?: Turns | undefined
-  readonly sharing?: UpdateSharing | undefined
+  readonly updates: Repeater
   /** Like `kv.get`, but may also tell that the key is permanent, which saves a request for its time to live. */
   readonly readState?: (
     key: KeyLike,
@@ -70,12 +63,20 @@ export type NewValues = readonly (Uint8Array | null | undefined)[]
 /** A caller's updater, with its results checked and converted. */
 export type Change = (current: Entries) => NewValues | PromiseLike<NewValues>
 
-/** Lets the contending updates of a key share commits, with each other and with transactions. */
-export interface UpdateSharing {
-  /** Whether an update should share. `isHeldUp` means that it has waited for another update, or keeps losing. */
-  shouldShare(key: KeyLike, isHeldUp: boolean): boolean
-  /** Resolves to null if the update had no effect, and must go on alone. */
-  update(key: KeyLike, change: Change, options: UpdateOptions): Promise<{ readonly done: Entries } | null>
+/** An update in the form of a compare-and-set. */
+export interface CompareAndSet {
+  readonly keys: readonly KeyLike[]
+  /** Returns the signal, the fence and the remaining time of the call. */
+  readonly next: () => FenceOptions
+  readonly read: () => Promise<Entries>
+  readonly attempt: (current: Entries) => Promise<WriteOutcome<Entries, Entries>>
+  /** What is needed to run it in a shared commit of its one key. Without this, it always commits alone. */
+  readonly shared?: { readonly change: Change; readonly expiry: LifetimeOptions }
+}
+
+/** Repeats a compare-and-set until it succeeds, and decides when each attempt runs (order/update-order.ts). */
+export interface Repeater {
+  repeat(update: CompareAndSet): Promise<Entries>
 }
 
 /**
@@ -158,48 +159,6 @@ function isPending<Result>(result: Result | PromiseLike<Result>): result is Prom
 
 /** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
 export type WriteOutcome<State, Result> = { readonly done: Result } | { readonly current: State }
-
-/**
- * Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). `share`
- * is tried once, and only in the call's turn, because the compare-and-sets of earlier calls would disturb it.
- */
-export async function repeatInTurns<State, Result>(
-  { kv, turns, sharing, awaitWithin }: ConvenienceOptions,
-  keys: readonly KeyLike[],
-  next: () => WaitOptions,
-  read: () => Promise<State>,
-  attempt: (current: State) => Promise<WriteOutcome<State, Result>>,
-  share?: () => Promise<{ readonly done: Result } | null>,
-): Promise<Result> {
-  let mayShare = share !== undefined
-  let turn: Turn | undefined
-  let lost: { readonly current: State } | undefined
-  const limit = workOf(kv).limits.writes
-  limit.add(1, 0)
-  try {
-    for (let losses = 0; ; losses++) {
-      const isContended = losses > 0 || turns?.isContended(keys)
-      if (isContended && (turn === undefined || turn.hasEnded)) turn = turns?.join(writesOf(keys))
-      const waiting = turn?.waiting
-      if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
-      if (mayShare && sharing?.shouldShare(keys[0]!, Boolean(waiting) || losses >= maxLosses)) {
-        mayShare = false
-        turn?.end()
-        turn = lost = undefined
-        const shared = await share!()
-        if (shared !== null) return shared.done
-        continue
-      }
-      turn?.endAfter(maxTurnMs)
-      const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
-      if ('done' in outcome) return outcome.done
-      lost = outcome
-    }
-  } finally {
-    limit.remove(1, 0)
-    turn?.end()
-  }
-}
 
 /** Splits checked options into the expiry of the call's puts, and the options of its writes. */
 export function splitExpiry({
@@ -285,7 +244,6 @@ export async function update(
     if (isPermanent) permanent = entry
     return [entry]
   }
-  const share = () => context.sharing!.update(keyCopy, change, { ...next(), ...expiry })
   const attempt = async (current: Entries): Promise<WriteOutcome<Entries, Entries>> => {
     const condition = { key: keyCopy, revision: current[0]?.revision ?? 0 }
     const values = await resultOf(context, change(current), next)
@@ -297,7 +255,7 @@ export async function update(
     if (!('done' in outcome)) return { current: [outcome.current] }
     return { done: entriesAfter(keys, current, values, () => outcome.done as WriteResult) }
   }
-  return (await repeatInTurns(context, keys, next, read, attempt, share))[0]
+  return (await context.updates.repeat({ keys, next, read, attempt, shared: { change, expiry } }))[0]
 }
 
 /** Applies a function to a result. It stays synchronous if it can, because a promise needs a timer for the deadline. */

@@ -25,12 +25,13 @@ import { BatchSize } from './batch-size.js'
 import { copy, copyBytes } from './copies.js'
 import { listOf } from './kv-arguments.js'
 import {
+  type CompareAndSet,
   type ConvenienceOptions,
   changeOfMany,
   checkAllPermanent,
   type Entries,
   entriesAfter,
-  repeatInTurns,
+  type Repeater,
   resultOf,
   splitExpiry,
   stepOptions,
@@ -39,14 +40,18 @@ import {
 } from './kv-conveniences.js'
 import { checkTouchOptions, namesExpiry } from './update-rules.js'
 
+export interface StoreCallOptions extends ConvenienceOptions {
+  /** It is separate from `updates`, and shares no commits, so that `touch` waits for no function of the application. */
+  readonly touches: Repeater
+}
+
 /** Implements `Store.touch`. */
 export async function touch(
-  context: ConvenienceOptions,
+  context: StoreCallOptions,
   key: KeyLike,
   options: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<boolean> {
-  // It shares no commit, because it would then wait for the functions of other calls.
-  const alone = { ...context, turns: context.turns?.forTouch, sharing: undefined }
+  const alone = { ...context, updates: context.touches }
   return (await update(alone, key, (current) => current?.value, checkTouchOptions(options))) !== undefined
 }
 
@@ -82,7 +87,7 @@ export async function updateMany(
   if (checked.keepExpiry) return updateKeepingExpiry(context, keyCopies, change, { ...next(), ...expiry })
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   const read = async () => (await kv.txn({ then: gets }, next())).results as Entries
-  return repeatInTurns<Entries, Entries>(context, keyCopies, next, read, async (current) => {
+  const attempt: CompareAndSet['attempt'] = async (current) => {
     const values = await resultOf(context, change(current), next)
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return { done: current }
@@ -95,7 +100,8 @@ export async function updateMany(
     if (!succeeded) return { current: results as Entries }
     const resultsByKey = new Map(written.map((at, position) => [at, results[position] as WriteResult]))
     return { done: entriesAfter(keyCopies, current, values, (at) => resultsByKey.get(at)!) }
-  })
+  }
+  return context.updates.repeat({ keys: keyCopies, next, read, attempt })
 }
 
 /** Both mentions of a key would receive its old value, and the later write would undo the earlier one. */

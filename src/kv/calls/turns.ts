@@ -25,16 +25,9 @@ export interface Turn {
 export class Turns {
   readonly #runtime: Pick<Runtime, 'schedule'>
   readonly #order = new KeyOrder()
-  #forTouch: Turns | undefined
 
   constructor(runtime: Pick<Runtime, 'schedule'>) {
     this.#runtime = runtime
-  }
-
-  /** A separate queue, in which `touch` waits for no function of the application. */
-  get forTouch(): Turns {
-    this.#forTouch ??= new Turns(this.#runtime)
-    return this.#forTouch
   }
 
   /** Whether calls are queued for one of these keys. */

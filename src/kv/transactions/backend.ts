@@ -11,7 +11,6 @@ import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
 import type { KeyValue, KV, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
 import type { SnapshotContext } from '../snapshots/open-snapshot.js'
-import type { TransactionFunction } from '../transaction.js'
 
 /** Returns the signal and the remaining time of a call. Throws UnavailableError `TIMEOUT` if no time remains. */
 export type Remaining = () => WaitOptions
@@ -104,19 +103,6 @@ export interface CallOptions {
 }
 
 export const notShared = new Error('The call cannot share a commit')
-
-/** The name of a store's getter for its `OrderingBackend`. */
-export const orderingBackend = Symbol('ordering backend')
-
-/** What a view needs of its store to order the transactions of one key. */
-export interface OrderingBackend extends Pick<TransactionBackend, 'runtime' | 'requestTimeoutMs'> {
-  /** Runs a transaction with a `sharedKey`. It is absent if the store shares no commits. */
-  readonly share?: <Result>(
-    run: TransactionFunction<Result>,
-    options: WaitOptions,
-    sharedKey: string,
-  ) => Promise<Result>
-}
 
 export interface TransactionBackend extends SnapshotContext {
   readonly owner: Pick<KV, 'ttlMs'>

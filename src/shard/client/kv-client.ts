@@ -16,18 +16,11 @@ import { setRuntimeOf } from '../../base/runtime.js'
 import { closingSignals } from '../../base/signals.js'
 import { workOf } from '../../base/store-work.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
-import {
-  type ConvenienceOptions,
-  createAwaitWithin,
-  getOrPut,
-  keysOf,
-  update,
-  valuesOf,
-} from '../../kv/calls/kv-conveniences.js'
+import { createAwaitWithin, getOrPut, keysOf, update, valuesOf } from '../../kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../../kv/calls/lease-handle.js'
 import { copyScanOptions } from '../../kv/calls/ranges.js'
 import { StoreArguments } from '../../kv/calls/store-arguments.js'
-import { touch, updateMany } from '../../kv/calls/store-calls.js'
+import { type StoreCallOptions, touch, updateMany } from '../../kv/calls/store-calls.js'
 import { Turns } from '../../kv/calls/turns.js'
 import { type GuardBackend, guardBackend } from '../../kv/guard-backend.js'
 import type {
@@ -56,6 +49,7 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
+import { UpdateOrder } from '../../kv/order/update-order.js'
 import {
   listPartitions,
   type Partition,
@@ -68,7 +62,7 @@ import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
 import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../../kv/snapshots/source.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
-import { notShared, type OrderingBackend, orderingBackend } from '../../kv/transactions/backend.js'
+import { notShared } from '../../kv/transactions/backend.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
 import { runUpdate } from '../../kv/transactions/run-update.js'
 import { CommandType, encodeLeaseAction, metaShard } from '../../protocol/entries/command.js'
@@ -81,6 +75,7 @@ import type { KeyRange } from '../../protocol/keys/range-index.js'
 import type { ReadResult } from '../../protocol/messages/kv-protocol.js'
 import { clear } from '../../view/clear.js'
 import { admitPlainWrite } from '../../view/indexes/guards.js'
+import { type OrderingBackend, orderingBackend } from '../../view/indexes/write-order.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../view/store.js'
 import { type ValueCodec, View } from '../../view/view.js'
 import { ClientReads } from './client-reads.js'
@@ -106,7 +101,7 @@ export class KvClient implements Store, Partitioned {
   readonly #writes: ClientWrites
   readonly #closing = new AbortController()
   readonly #watches: WatchHub
-  readonly #conveniences: ConvenienceOptions
+  readonly #conveniences: StoreCallOptions
   readonly #transactions: ClusterTransactions
   /** Resolves when the node has joined its cluster, and rejects if it never will. */
   readonly #joined = Promise.withResolvers<void>()
@@ -150,15 +145,14 @@ export class KvClient implements Store, Partitioned {
       shardsByGroup: (range, shards) => this.#reads.shardsByGroup(range, shards),
     })
     this.#consistentReads = new ConsistentReads(this.requestContext, this.#transactions.snapshots)
-    const turns = new Turns(runtime)
     this.#conveniences = {
       kv: this,
       runtime,
       requestTimeoutMs,
       check,
       awaitWithin,
-      turns,
-      sharing: this.#transactions,
+      updates: new UpdateOrder({ kv: this, awaitWithin, turns: new Turns(runtime), sharing: this.#transactions }),
+      touches: new UpdateOrder({ kv: this, awaitWithin, turns: new Turns(runtime) }),
       readState: async (key, wait) => {
         const bytes = this.#arguments.key(key)
         const result = await this.#reads.read(bytes, wait)

@@ -53,6 +53,7 @@ import { writeChanges } from '../../kv/transactions/run-update.js'
 import { tagOf } from '../../protocol/keys/sharding.js'
 import { maxLimits } from '../../protocol/limits.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from '../chunks.js'
+import { sequenceKeyOf } from './index-layout.js'
 import { prefetchEntries, track } from './index-maintenance.js'
 import { prepareFirstWrite } from './index-preparation.js'
 import type { IndexSet } from './index-set.js'
@@ -285,7 +286,7 @@ export class IndexedWrites implements ViewWrites {
       }
       return [await body(attempt, current, check), attempt] as const
     }
-    return { names, root: this.#set.root, next, prepare, run }
+    return { names, sequenceKeyOf: (id) => sequenceKeyOf(this.#set.root, id), next, prepare, run }
   }
 
   /** Reads the stored entries of a call's keys. What the indexes will need is fetched in the same round trip. */

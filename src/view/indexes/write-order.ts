@@ -17,14 +17,26 @@ import { type AwaitWithin, createAwaitWithin, stepOptions } from '../../kv/calls
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { TransactionFunction } from '../../kv/transaction.js'
-import { notShared, type OrderingBackend, orderingBackend } from '../../kv/transactions/backend.js'
+import { notShared, type TransactionBackend } from '../../kv/transactions/backend.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
-import { sequenceKeyOf } from './index-layout.js'
+
+/** The name of a store's getter for its `OrderingBackend`. */
+export const orderingBackend = Symbol('ordering backend')
+
+/** What a view needs of its store to order the transactions of one key. */
+export interface OrderingBackend extends Pick<TransactionBackend, 'runtime' | 'requestTimeoutMs'> {
+  /** Runs a transaction with a `sharedKey`. It is absent if the store shares no commits. */
+  readonly share?: <Result>(
+    run: TransactionFunction<Result>,
+    options: WaitOptions,
+    sharedKey: string,
+  ) => Promise<Result>
+}
 
 export interface OrderedWrite<Result> {
   readonly names: readonly string[]
-  /** The name of the view's catalog. */
-  readonly root: string
+  /** Returns the name for a temporary sequence key with this random id. */
+  readonly sequenceKeyOf: (id: Uint8Array) => Uint8Array
   /** Returns the signal and the remaining time of the call. */
   readonly next: () => WaitOptions
   /** Runs in the call's turn, before its transaction. */
@@ -122,7 +134,7 @@ export class WriteOrder {
     }
   }
 
-  #seriesFor({ names, root }: OrderedWrite<unknown>): Call[] {
+  #seriesFor({ names, sequenceKeyOf }: OrderedWrite<unknown>): Call[] {
     const name = names[0]!
     const open = names.length === 1 ? this.#open.get(name) : undefined
     if (open !== undefined && open.length < maxSeriesCalls) return open
@@ -131,17 +143,17 @@ export class WriteOrder {
     if (names.length === 1) this.#open.set(name, series)
     const leave = this.#order.enter(accessOf([], names), () => {
       if (this.#open.get(name) === series) this.#open.delete(name)
-      inBackground(this.#serve(series, root).finally(() => leave()))
+      inBackground(this.#serve(series, sequenceKeyOf).finally(() => leave()))
     })
     return series
   }
 
   /** A call that fails holds up the rest of its group, so the size of a group follows the success of the last one. */
-  async #serve(series: readonly Call[], root: string): Promise<void> {
+  async #serve(series: readonly Call[], sequenceKeyOf: OrderedWrite<unknown>['sequenceKeyOf']): Promise<void> {
     for (let size = this.#backend.share === undefined ? 1 : series.length; ;) {
       const group = series.filter(({ hasEnded }) => !hasEnded).slice(0, size)
       if (group.length === 0) return
-      const sequenceKey = group.length > 1 ? sequenceKeyOf(root, this.#backend.runtime.randomBytes(12)) : undefined
+      const sequenceKey = group.length > 1 ? sequenceKeyOf(this.#backend.runtime.randomBytes(12)) : undefined
       const tries = group.map(
         (call, number) =>
           new Promise<boolean>((resolve) => {

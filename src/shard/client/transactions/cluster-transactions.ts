@@ -8,9 +8,10 @@
 import { toBytes, toLatin1 } from '../../../base/bytes.js'
 import { CallWindow } from '../../../base/call-window.js'
 import type { Runtime } from '../../../base/runtime.js'
-import type { AwaitWithin, UpdateSharing } from '../../../kv/calls/kv-conveniences.js'
+import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { Turns } from '../../../kv/calls/turns.js'
 import type { KeyLike } from '../../../kv/kv.js'
+import type { UpdateSharing } from '../../../kv/order/update-order.js'
 import type { CallOptions, Coordinator, Remaining, TransactionBackend } from '../../../kv/transactions/backend.js'
 import { runSharedUpdate } from '../../../kv/transactions/run-update.js'
 import type { Limits } from '../../../protocol/limits.js'
@@ -20,6 +21,7 @@ import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
 import { isClusterReady } from '../protocol-gate.js'
 import type { ScanSource } from '../scan.js'
 import { CommitQueues } from './commit-queues.js'
+import { Contender } from './contender.js'
 import { ClusterCoordinator, type CoordinatorContext } from './coordinator.js'
 import { TransactionRequests } from './requests.js'
 import { Resolver } from './resolver.js'
@@ -57,7 +59,12 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
     const context = { ...options, requests, twoPhaseCommit, tickets: { highest: 0 } }
     this.#context = {
       ...context,
-      queues: new CommitQueues(context),
+      queues: new CommitQueues({
+        runtime,
+        awaitWithin,
+        read: (key, wait) => requests.read(key, wait),
+        createReservation: () => new Contender(context),
+      }),
       turns: new Turns(runtime),
       window: new CallWindow(runtime),
     }

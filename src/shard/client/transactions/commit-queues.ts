@@ -16,13 +16,14 @@ import { inBackground } from '../../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { detached } from '../../../base/detached.js'
 import { UnavailableError } from '../../../base/errors.js'
+import type { Runtime } from '../../../base/runtime.js'
 import { yieldTick } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
+import type { WaitOptions } from '../../../kv/kv.js'
 import type { KeyState, Remaining } from '../../../kv/transactions/backend.js'
-import { accessOf, type Footprint } from '../../../protocol/keys/footprint.js'
+import { type Access, accessOf, type Footprint, type Ticket } from '../../../protocol/keys/footprint.js'
 import { maxReservationMs } from '../../../protocol/messages/transaction-protocol.js'
 import { maxRoundMs, type QueuedCall, Round, RoundTurns } from './commit-round.js'
-import { Contender, type ContenderOptions } from './contender.js'
 import { relatedCalls } from './related-calls.js'
 
 /** The limit for the footprints of a round, by `bytesOf`. */
@@ -33,8 +34,21 @@ const reservedRounds = 8
 /** Keys stay in one queue while calls connect them this often. Queues that part too early conflict with each other. */
 const divideIntervalMs = 250
 
-export interface CommitQueuesOptions extends ContenderOptions {
+/** A position in line for some keys, at their leaders. */
+export interface Reservation {
+  readonly ticket: Ticket
+  /** Resolves when the keys are reserved, or after a pause if the client may not reserve. */
+  awaitTurn(access: Access, attemptMs: number, remaining: Remaining): Promise<void>
+  release(): void
+}
+
+export interface CommitQueuesOptions {
+  readonly runtime: Runtime
   readonly awaitWithin: AwaitWithin
+  /** Sends a linearizable read. */
+  readonly read: (key: Uint8Array, options: WaitOptions) => Promise<KeyState>
+  /** Takes a new ticket. Nothing is sent before `awaitTurn`. */
+  readonly createReservation: () => Reservation
 }
 
 export function bytesOf({ reads, writes }: Footprint): number {
@@ -57,7 +71,7 @@ interface Queue {
   /** The number of further rounds that reserve their keys at the leader. */
   roundsToReserve: number
   /** The reservation that the last round has passed on. */
-  inherited: Contender | null
+  inherited: Reservation | null
   /** The most writers of one key in a round. Only a few slow functions fit, and the reads for the others are wasted. */
   maxWriters: number
   /** The results of the shared reads that began after the last round. */
@@ -85,7 +99,7 @@ export class CommitQueues {
 
   /** Reads a key for a call. If a queue has the key, one read serves the calls of this tick, and the next round. */
   read(key: Uint8Array, remaining: Remaining): Promise<KeyState> {
-    const readAlone = () => this.#options.requests.read(key, remaining())
+    const readAlone = () => this.#options.read(key, remaining())
     if (this.isEmpty) return readAlone()
     const name = toLatin1(key)
     const queue = this.#byWrittenKey.get(name)
@@ -201,16 +215,16 @@ export class CommitQueues {
       return calls
     }
     const round = new Round()
-    const contender = inherited ?? (queue.roundsToReserve > 0 ? new Contender(this.#options) : null)
+    const reservation = inherited ?? (queue.roundsToReserve > 0 ? this.#options.createReservation() : null)
     // While a round waits for its reservation, other processes overwrite what was read before.
-    const mayReuseReads = contender === null && !calls.some(({ needsFreshRead }) => needsFreshRead)
+    const mayReuseReads = reservation === null && !calls.some(({ needsFreshRead }) => needsFreshRead)
     if (mayReuseReads) for (const [name, state] of queue.recentReads) round.states.set(name, state)
     // A call that needs what has failed here meets the same error itself.
-    await this.#prepare(round, calls, contender).catch(() => {})
+    await this.#prepare(round, calls, reservation).catch(() => {})
     const served = await new RoundTurns(this.#options.runtime, round).run(calls)
     const hasNextRound = queue.calls.size > served.length
-    if (round.hasConflict && hasNextRound && inherited === null) queue.inherited = contender
-    else contender?.release()
+    if (round.hasConflict && hasNextRound && inherited === null) queue.inherited = reservation
+    else reservation?.release()
     recordRound(queue, round, served, calls.length)
     return served
   }
@@ -234,16 +248,16 @@ export class CommitQueues {
   }
 
   /** Waits until other processes have had their turn, and reads the keys that the calls are expected to read. */
-  async #prepare(round: Round, calls: readonly QueuedCall[], contender: Contender | null): Promise<void> {
+  async #prepare(round: Round, calls: readonly QueuedCall[], reservation: Reservation | null): Promise<void> {
     const reads = [...namesOf(calls, 'reads')].filter((name) => !round.states.has(name))
     const remaining = () => {
       if (calls.every(({ hasEnded }) => hasEnded)) throw new UnavailableError('No call is waiting', 'TIMEOUT')
       return { timeoutMs: maxReservationMs }
     }
-    round.ticket = contender?.ticket ?? null
-    await contender?.awaitTurn(accessOf(reads, [...namesOf(calls, 'writes')]), 0, remaining)
+    round.ticket = reservation?.ticket ?? null
+    await reservation?.awaitTurn(accessOf(reads, [...namesOf(calls, 'writes')]), 0, remaining)
     const options = remaining()
-    const states = await Promise.all(reads.map((name) => this.#options.requests.read(fromLatin1(name), options)))
+    const states = await Promise.all(reads.map((name) => this.#options.read(fromLatin1(name), options)))
     for (const [at, name] of reads.entries()) round.states.set(name, states[at]!)
   }
 }

@@ -17,6 +17,7 @@
 import { toLatin1 } from '../../../base/bytes.js'
 import type { CallWindow, WindowCall } from '../../../base/call-window.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
+import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { Turn, Turns } from '../../../kv/calls/turns.js'
 import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
 import {
@@ -38,9 +39,9 @@ import type { OperationSender } from '../operation-sender.js'
 import { ScanOperation } from '../operations.js'
 import { awaitCluster, isClusterReady } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import { bytesOf, type CommitQueues, type CommitQueuesOptions, maxRoundBytes } from './commit-queues.js'
+import { bytesOf, type CommitQueues, maxRoundBytes } from './commit-queues.js'
 import { QueuedCall, type Round } from './commit-round.js'
-import { Contender, holdMsFor } from './contender.js'
+import { Contender, type ContenderOptions, holdMsFor } from './contender.js'
 import type { TwoPhaseCommit } from './two-phase-commit.js'
 import { validateReads } from './validation.js'
 
@@ -49,7 +50,8 @@ const maxRounds = 3
 const maxSharedRunMs = 250
 
 /** What all calls of a client have in common. */
-export interface CoordinatorContext extends ClientContext, CommitQueuesOptions {
+export interface CoordinatorContext extends ClientContext, ContenderOptions {
+  readonly awaitWithin: AwaitWithin
   readonly sender: OperationSender
   readonly shardsByGroup: ScanSource['shardsByGroup']
   readonly twoPhaseCommit: TwoPhaseCommit

@@ -1,0 +1,76 @@
+/**
+ * UpdateOrder decides when each attempt of an `update`, `updateMany` or `touch` runs. A call that has lost, or whose key
+ * is contended, takes a turn (turns.ts). An `update` that is held up even so moves on to a commit queue.
+ *
+ * The commit queue alone would not do. Most conflicts involve two calls, and a second compare-and-set settles them more
+ * cheaply than a round with a reservation. A round also shows a function values that are not stored yet, which
+ * `updateMany` must not see, and makes a call wait for the functions of others, which `touch` must not do.
+ *
+ * Invariant: a call tries to share only once, and only in its turn, because the compare-and-sets of earlier calls would
+ * disturb the shared commit.
+ */
+import { workOf } from '../../base/store-work.js'
+import type { AwaitWithin, Change, CompareAndSet, Entries, Repeater } from '../calls/kv-conveniences.js'
+import { type Turn, type Turns, writesOf } from '../calls/turns.js'
+import type { KeyLike, UpdateOptions } from '../kv.js'
+
+const maxTurnMs = 1000
+/** An update that has lost this often to other processes joins a commit queue, which reserves the key. */
+const maxLosses = 3
+
+/** Lets the contending updates of a key share commits, with each other and with transactions. */
+export interface UpdateSharing {
+  /** Whether an update should share. `isHeldUp` means that it has waited for another update, or keeps losing. */
+  shouldShare(key: KeyLike, isHeldUp: boolean): boolean
+  /** Resolves to null if the update had no effect, and must go on alone. */
+  update(key: KeyLike, change: Change, options: UpdateOptions): Promise<{ readonly done: Entries } | null>
+}
+
+export interface UpdateOrderOptions {
+  /** The store against whose limit the calls count. */
+  readonly kv: object
+  /** Without it, contending calls retry at once. */
+  readonly turns?: Turns
+  readonly sharing?: UpdateSharing
+  readonly awaitWithin?: AwaitWithin
+}
+
+export class UpdateOrder implements Repeater {
+  readonly #options: UpdateOrderOptions
+
+  constructor(options: UpdateOrderOptions) {
+    this.#options = options
+  }
+
+  async repeat({ keys, next, read, attempt, shared }: CompareAndSet): Promise<Entries> {
+    const { kv, turns, sharing, awaitWithin } = this.#options
+    let hasTriedSharing = false
+    let turn: Turn | undefined
+    let lost: { readonly current: Entries } | undefined
+    const limit = workOf(kv).limits.writes
+    limit.add(1, 0)
+    try {
+      for (let losses = 0; ; losses++) {
+        const isContended = losses > 0 || turns?.isContended(keys)
+        if (isContended && (turn === undefined || turn.hasEnded)) turn = turns?.join(writesOf(keys))
+        const waiting = turn?.waiting
+        if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
+        if (shared && !hasTriedSharing && sharing?.shouldShare(keys[0]!, Boolean(waiting) || losses >= maxLosses)) {
+          hasTriedSharing = true
+          turn?.end()
+          turn = lost = undefined
+          const outcome = await sharing.update(keys[0]!, shared.change, { ...next(), ...shared.expiry })
+          if (outcome !== null) return outcome.done
+          continue
+        }
+        turn?.endAfter(maxTurnMs)
+        const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
+        if ('done' in outcome) return outcome.done
+        lost = outcome
+      }
+    } finally {
+      limit.remove(1, 0)
+      turn?.end()
+    }
+  }
+}
