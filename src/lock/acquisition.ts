@@ -12,12 +12,12 @@
  *    So there are never more permits than its last read has shown.
  */
 
-import type { CallWindow, WindowCall } from '../base/call-window.js'
 import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
 import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
+import type { CallWindow, WindowCall } from '../kv/order/call-window.js'
 import { type HandleContext, HeldLock } from './handle.js'
 import { Interrupt } from './interrupt.js'
 import { blockerOf, encodeRecord, entryKey, type LockMode, type QueueKind, queuePrefix } from './queue-entries.js'

@@ -8,12 +8,12 @@
  */
 import { UnavailableError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
-import { KeyOrder } from '../base/key-order.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import type { WaitOptions } from '../kv/kv.js'
+import { KeyOrder } from '../kv/order/key-order.js'
 import { describeJob } from './errors.js'
 import { publicIdOf, type QueueRecords } from './records.js'
 

@@ -29,7 +29,6 @@ import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.j
 import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.js'
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
 import { type StoreCallOptions, touch, updateMany } from '../kv/calls/store-calls.js'
-import type { Turns } from '../kv/calls/turns.js'
 import { type GuardBackend, guardBackend } from '../kv/guard-backend.js'
 import type {
   BatchOperation,
@@ -57,7 +56,9 @@ import type {
   WriteResult,
 } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
+import type { Turns } from '../kv/order/turns.js'
 import { UpdateOrder } from '../kv/order/update-order.js'
+import { type OrderingBackend, orderingBackend } from '../kv/order/write-order.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
@@ -80,7 +81,6 @@ import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import { clear } from '../view/clear.js'
 import { admitPlainWrite } from '../view/indexes/guards.js'
-import { type OrderingBackend, orderingBackend } from '../view/indexes/write-order.js'
 import type { ClearOptions, ManyUpdater, Store } from '../view/store.js'
 import { type ValueCodec, View } from '../view/view.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'

@@ -93,7 +93,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   shard: { sources: ['base', 'transport', 'raft', 'protocol'], packages: ['node:', '@msgpack/msgpack'] },
   lock: {
-    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'protocol/keys/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/order/call-window.ts', 'protocol/keys/sharding.ts'],
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
@@ -140,6 +140,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'base',
       'kv/kv.ts',
       'kv/option-shapes.ts',
+      'kv/order/key-order.ts',
       'kv/partitions.ts',
       'protocol/keys/sharding.ts',
       'view/store.ts',

@@ -11,8 +11,8 @@
  */
 import { workOf } from '../../base/store-work.js'
 import type { AwaitWithin, Change, CompareAndSet, Entries, Repeater } from '../calls/kv-conveniences.js'
-import { type Turn, type Turns, writesOf } from '../calls/turns.js'
 import type { KeyLike, UpdateOptions } from '../kv.js'
+import { type Turn, type Turns, writesOf } from './turns.js'
 
 const maxTurnMs = 1000
 /** An update that has lost this often to other processes joins a commit queue, which reserves the key. */

@@ -21,7 +21,6 @@ import { LeaseHandle, type LeaseHandleOptions } from '../../kv/calls/lease-handl
 import { copyScanOptions } from '../../kv/calls/ranges.js'
 import { StoreArguments } from '../../kv/calls/store-arguments.js'
 import { type StoreCallOptions, touch, updateMany } from '../../kv/calls/store-calls.js'
-import { Turns } from '../../kv/calls/turns.js'
 import { type GuardBackend, guardBackend } from '../../kv/guard-backend.js'
 import type {
   BatchOperation,
@@ -49,7 +48,9 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
+import { Turns } from '../../kv/order/turns.js'
 import { UpdateOrder } from '../../kv/order/update-order.js'
+import { type OrderingBackend, orderingBackend } from '../../kv/order/write-order.js'
 import {
   listPartitions,
   type Partition,
@@ -75,7 +76,6 @@ import type { KeyRange } from '../../protocol/keys/range-index.js'
 import type { ReadResult } from '../../protocol/messages/kv-protocol.js'
 import { clear } from '../../view/clear.js'
 import { admitPlainWrite } from '../../view/indexes/guards.js'
-import { type OrderingBackend, orderingBackend } from '../../view/indexes/write-order.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../view/store.js'
 import { type ValueCodec, View } from '../../view/view.js'
 import { ClientReads } from './client-reads.js'

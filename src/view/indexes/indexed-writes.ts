@@ -47,6 +47,7 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
+import { type OrderedWrite, WriteOrder } from '../../kv/order/write-order.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { writeChanges } from '../../kv/transactions/run-update.js'
@@ -57,7 +58,6 @@ import { sequenceKeyOf } from './index-layout.js'
 import { prefetchEntries, track } from './index-maintenance.js'
 import { prepareFirstWrite } from './index-preparation.js'
 import type { IndexSet } from './index-set.js'
-import { type OrderedWrite, WriteOrder } from './write-order.js'
 
 export type ViewWrites = Pick<
   ExtendedKV,

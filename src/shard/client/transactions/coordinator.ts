@@ -15,11 +15,13 @@
  *    leader takes repeated requests, whose number would grow with the square of a burst.
  */
 import { toLatin1 } from '../../../base/bytes.js'
-import type { CallWindow, WindowCall } from '../../../base/call-window.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
-import type { Turn, Turns } from '../../../kv/calls/turns.js'
 import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
+import type { CallWindow, WindowCall } from '../../../kv/order/call-window.js'
+import { bytesOf, type CommitQueues, maxRoundBytes } from '../../../kv/order/commit-queues.js'
+import { QueuedCall, type Round } from '../../../kv/order/commit-round.js'
+import type { Turn, Turns } from '../../../kv/order/turns.js'
 import {
   type AttemptFootprint,
   type CallOptions,
@@ -39,8 +41,6 @@ import type { OperationSender } from '../operation-sender.js'
 import { ScanOperation } from '../operations.js'
 import { awaitCluster, isClusterReady } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import { bytesOf, type CommitQueues, maxRoundBytes } from './commit-queues.js'
-import { QueuedCall, type Round } from './commit-round.js'
 import { Contender, type ContenderOptions, holdMsFor } from './contender.js'
 import type { TwoPhaseCommit } from './two-phase-commit.js'
 import { validateReads } from './validation.js'

@@ -9,8 +9,8 @@
  *    full window, and a call that succeeds quickly removes those that have waited far longer.
  * 4. Calls with the same key are admitted in their order.
  */
-import { getOrCreate } from './get-or-create.js'
-import type { Cancel, Runtime } from './runtime.js'
+import { getOrCreate } from '../../base/get-or-create.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
 
 const minSize = 16
 const firstSize = 64

@@ -8,10 +8,10 @@
  *    updates the key, delays the others only once.
  */
 import { toBytes, toLatin1 } from '../../base/bytes.js'
-import { type KeyAccess, KeyOrder } from '../../base/key-order.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { type Access, accessOf, contains } from '../../protocol/keys/footprint.js'
 import type { KeyLike } from '../kv.js'
+import { type KeyAccess, KeyOrder } from './key-order.js'
 
 export interface Turn {
   /** Null once the turn has begun. Until then, a promise that resolves when it begins. */

@@ -12,17 +12,17 @@
  *    other's rounds.
  * 5. The work for a round does not depend on the number of calls that wait behind it.
  */
-import { inBackground } from '../../../base/background.js'
-import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { detached } from '../../../base/detached.js'
-import { UnavailableError } from '../../../base/errors.js'
-import type { Runtime } from '../../../base/runtime.js'
-import { yieldTick } from '../../../base/waiting.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
-import type { WaitOptions } from '../../../kv/kv.js'
-import type { KeyState, Remaining } from '../../../kv/transactions/backend.js'
-import { type Access, accessOf, type Footprint, type Ticket } from '../../../protocol/keys/footprint.js'
-import { maxReservationMs } from '../../../protocol/messages/transaction-protocol.js'
+import { inBackground } from '../../base/background.js'
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { detached } from '../../base/detached.js'
+import { UnavailableError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
+import { type Access, accessOf, type Footprint, type Ticket } from '../../protocol/keys/footprint.js'
+import { maxReservationMs } from '../../protocol/messages/transaction-protocol.js'
+import type { AwaitWithin } from '../calls/kv-conveniences.js'
+import type { WaitOptions } from '../kv.js'
+import type { KeyState, Remaining } from '../transactions/backend.js'
 import { maxRoundMs, type QueuedCall, Round, RoundTurns } from './commit-round.js'
 import { relatedCalls } from './related-calls.js'
 

@@ -12,13 +12,13 @@
 import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
 import { getOrCreate } from '../../base/get-or-create.js'
-import { KeyOrder } from '../../base/key-order.js'
-import { type AwaitWithin, createAwaitWithin, stepOptions } from '../../kv/calls/kv-conveniences.js'
-import type { ExtendedKV } from '../../kv/extended-kv.js'
-import type { WaitOptions } from '../../kv/kv.js'
-import type { TransactionFunction } from '../../kv/transaction.js'
-import { notShared, type TransactionBackend } from '../../kv/transactions/backend.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
+import { type AwaitWithin, createAwaitWithin, stepOptions } from '../calls/kv-conveniences.js'
+import type { ExtendedKV } from '../extended-kv.js'
+import type { WaitOptions } from '../kv.js'
+import type { TransactionFunction } from '../transaction.js'
+import { notShared, type TransactionBackend } from '../transactions/backend.js'
+import { KeyOrder } from './key-order.js'
 
 /** The name of a store's getter for its `OrderingBackend`. */
 export const orderingBackend = Symbol('ordering backend')

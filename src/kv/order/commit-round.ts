@@ -6,12 +6,12 @@
  * 1. A round waits a limited time for a function, and holds back finished calls for no longer than `maxRoundMs`.
  * 2. A function waits only for those that it conflicts with.
  */
-import { inBackground } from '../../../base/background.js'
-import { fromLatin1 } from '../../../base/bytes.js'
-import { KeyOrder } from '../../../base/key-order.js'
-import type { Cancel, Runtime } from '../../../base/runtime.js'
-import type { AttemptFootprint, KeyState } from '../../../kv/transactions/backend.js'
-import type { Footprint, Ticket } from '../../../protocol/keys/footprint.js'
+import { inBackground } from '../../base/background.js'
+import { fromLatin1 } from '../../base/bytes.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { Footprint, Ticket } from '../../protocol/keys/footprint.js'
+import type { AttemptFootprint, KeyState } from '../transactions/backend.js'
+import { KeyOrder } from './key-order.js'
 
 export const maxRoundMs = 50
 

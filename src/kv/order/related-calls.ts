@@ -1,6 +1,6 @@
 /** Finds the sets of calls that have to share a commit queue, because conflicts connect them. */
-import { getOrCreate } from '../../../base/get-or-create.js'
-import type { KeyAccess } from '../../../base/key-order.js'
+import { getOrCreate } from '../../base/get-or-create.js'
+import type { KeyAccess } from './key-order.js'
 
 /**
  * Divides calls into sets that have no conflict with each other, not even through one of the `earlier` calls. Each set

@@ -1,8 +1,8 @@
 /** KeyOrder against the definition of a conflict. */
 import { expect } from 'chai'
-import { KeyOrder } from '../../src/base/key-order.js'
-import { accessOf } from '../../src/protocol/keys/footprint.js'
-import { fc } from '../support/fast-check.js'
+import { KeyOrder } from '../../../src/kv/order/key-order.js'
+import { accessOf } from '../../../src/protocol/keys/footprint.js'
+import { fc } from '../../support/fast-check.js'
 
 interface Call {
   reads: string[]

@@ -1,6 +1,6 @@
 import { expect } from 'chai'
-import { CallWindow } from '../../src/base/call-window.js'
-import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { CallWindow } from '../../../src/kv/order/call-window.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
 describe('CallWindow', () => {
   let runtime: SimulatedRuntime
