@@ -4,16 +4,23 @@
  * Invariants:
  * 1. The writes of an edit take effect only if every key that it has read is unchanged. Otherwise it runs again.
  * 2. In a transaction, the edits of one job run in the order of their calls, even if the function does not await them.
+ * 3. Otherwise, the edits of one job through one store take turns, in the order of their calls. Waiting for a turn is
+ *    limited like a request, by the call's signal and timeout.
  */
 
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
+import { getOrCreate } from '../base/get-or-create.js'
+import { checkTimeout } from '../base/options/options.js'
+import { linkSignals, unlessAborted } from '../base/signals.js'
+import { workOf } from '../base/store-work.js'
+import { Turns } from '../kv/order/turns.js'
+import { describeJob } from './errors.js'
 import type { Runtime } from '../base/runtime.js'
-import type { BatchOperation, Compare } from '../kv/kv.js'
+import type { BatchOperation, Compare, WaitOptions } from '../kv/kv.js'
 import type { Transaction } from '../kv/transaction.js'
 import type { Location, Queued, Read } from './inspection.js'
-import { JobTurns } from './job-turns.js'
 import { decodeUnclaimed } from './outcomes.js'
-import type { QueueRecords } from './records.js'
+import { publicIdOf, type QueueRecords } from './records.js'
 import type { ChangeJobOptions } from './types.js'
 
 /** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
@@ -27,6 +34,8 @@ type EditOutcome = 'changed' | 'unchanged' | 'conflict'
 const cancelledTtlMs = 1000
 /** For each transaction, the last edit of each job. */
 const lastEdits = new WeakMap<Transaction, Map<string, Promise<boolean>>>()
+/** An application may create a Queue object for each call. */
+const turnsByStore = new WeakMap<object, Turns>()
 
 /** Runs a call. If it has a transaction, the commit waits for the call, and fails with it. */
 export function withOptionalTransaction<Result>(
@@ -47,11 +56,13 @@ export function withOptionalTransaction<Result>(
 
 export class JobEditor {
   readonly #records: QueueRecords
-  readonly #turns: JobTurns
+  readonly #runtime: Runtime
+  readonly #turns: Turns
 
   constructor(records: QueueRecords, runtime: Runtime) {
     this.#records = records
-    this.#turns = new JobTurns(records, runtime)
+    this.#runtime = runtime
+    this.#turns = getOrCreate(turnsByStore, records.kv, () => new Turns(runtime))
   }
 
   /** Resolves to whether the edit has changed the job. */
@@ -59,11 +70,44 @@ export class JobEditor {
     if (options.transaction !== undefined) return editWithin(this.#records, id, options.transaction, edit)
     if (kind === 'create') {
       // Of a burst of creations one wins, and the second attempts of the others find nothing left to do.
-      const outcome = await this.#turns.run(id, 'shared', options, () => this.#repeat(2, options, edit))
+      const outcome = await this.#inTurn(id, 'shared', options, () => this.#repeat(2, options, edit))
       if (outcome !== 'conflict') return outcome === 'changed'
     }
     const repeatUntilDone = () => this.#repeat(Number.POSITIVE_INFINITY, options, edit)
-    return (await this.#turns.run(id, 'exclusive', options, repeatUntilDone)) === 'changed'
+    return (await this.#inTurn(id, 'exclusive', options, repeatUntilDone)) === 'changed'
+  }
+
+  /** Runs attempts after the earlier edits of the job have ended. Consecutive shared turns run side by side. */
+  async #inTurn(
+    id: string,
+    mode: 'shared' | 'exclusive',
+    options: WaitOptions,
+    attempts: () => Promise<EditOutcome>,
+  ): Promise<EditOutcome> {
+    const limit = workOf(this.#records.kv).limits.transactions
+    limit.add(1, 0)
+    const keys = [{ name: this.#records.prefix + id }]
+    const turn = this.#turns.join({ reads: keys, writes: mode === 'shared' ? [] : keys, ranges: [] })
+    try {
+      if (turn.waiting) await this.#awaitTurn(id, turn.waiting, options)
+      return await attempts()
+    } finally {
+      limit.remove(1, 0)
+      turn.end()
+    }
+  }
+
+  async #awaitTurn(id: string, waiting: Promise<void>, options: WaitOptions): Promise<void> {
+    const { kv, name } = this.#records
+    const { signal, timeoutMs = workOf(kv).requestTimeoutMs } = options
+    checkTimeout('timeoutMs', timeoutMs)
+    const reason = () =>
+      new UnavailableError(
+        `${describeJob(name, publicIdOf(id))} was not changed, because earlier changes of it took more than ${timeoutMs} ms: retry, or raise \`timeoutMs\``,
+        'TIMEOUT',
+      )
+    const stop = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
+    await unlessAborted(waiting, stop.signal).finally(stop.release)
   }
 
   async #repeat(maxAttempts: number, options: ChangeJobOptions, edit: Edit): Promise<EditOutcome> {

@@ -140,7 +140,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'base',
       'kv/kv.ts',
       'kv/option-shapes.ts',
-      'kv/order/key-order.ts',
+      'kv/order/turns.ts',
       'kv/partitions.ts',
       'protocol/keys/sharding.ts',
       'view/store.ts',

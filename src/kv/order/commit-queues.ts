@@ -1,7 +1,8 @@
 /**
- * CommitQueues lets the contending calls of one client share a log write. A queue works in rounds: it reads the keys of
- * its calls, lets their functions run on each other's writes, and has their commits sent together. This file
- * decides which calls form a round, and commit-round.ts runs it.
+ * CommitQueues lets the contending transactions and updates of one client share a log write, where turns would cost a
+ * round trip for each call. A queue works in rounds: it reads the keys of its calls, lets their functions run on each
+ * other's writes, and has their commits sent together. This file decides which calls form a round, and commit-round.ts
+ * runs it.
  *
  * Invariants:
  * 1. Nothing here affects the result of a call. Each call sends its own commit, and the state machine checks its reads.

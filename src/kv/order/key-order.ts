@@ -1,6 +1,6 @@
 /**
  * KeyOrder lets calls proceed in their order of arrival where they conflict, and side by side where they do not. It is
- * a fair read-write lock for each key.
+ * a fair read-write lock for each key, on which turns.ts, write-order.ts and commit-round.ts are built.
  *
  * Invariants:
  * 1. A call enters the lines of all its keys at once, so calls never wait for each other in a cycle.

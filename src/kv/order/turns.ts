@@ -1,9 +1,11 @@
 /**
- * Turns queues the calls of one client that contend for a key and commit alone. Without a queue, all callers that lose
- * an attempt retry at once, and n calls take n²/2 attempts.
+ * Turns queues the calls of one client that contend for a key and commit alone: compare-and-sets (update-order.ts),
+ * changes of a queue job, and transactions that fit in no shared commit. Without a queue, all callers that lose an
+ * attempt retry at once, and n calls take n²/2 attempts. A commit queue cannot order them, because it needs a
+ * transaction without ranges in one group.
  *
  * Invariants:
- * 1. Turns affect only the order of attempts, never their results.
+ * 1. Conflicting calls get their turns in the order in which they joined. No commit relies on that to be atomic.
  * 2. A call limits its turn before it runs the application's function, so a function that hangs, or that itself
  *    updates the key, delays the others only once.
  */

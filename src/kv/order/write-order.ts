@@ -1,6 +1,8 @@
 /**
  * WriteOrder makes a process's indexed writes of one key take effect in the order of their calls. The store's own writes
- * do so because they are sent at once, whereas these read first, and could overtake each other.
+ * do so because they are sent at once, whereas these read first, and could overtake each other. A commit queue
+ * alone cannot prevent that: calls join it only at or after their first commit, and a call with a conflict falls behind
+ * later ones. The turns of updates cannot either, because they wait for functions, and end after a time.
  *
  * Consecutive waiting writes of one key form a *series*, whose calls try to share a commit. Each of them then advances
  * a temporary sequence key, so none can commit before its predecessor.
