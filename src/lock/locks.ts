@@ -2,11 +2,11 @@
  * KVLocks implements the `Locks` interface. It validates arguments, tracks sessions and background tasks, and delegates
  * the work to Acquisition and HeldLock.
  */
-
 import { EventEmitter } from 'node:events'
 import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
+import { Histogram } from '../base/histogram.js'
 import { describe } from '../base/options/messages.js'
 import { store, waitShape, work } from '../base/options/option-kinds.js'
 import {
@@ -31,7 +31,6 @@ import { LockTimeoutError } from './errors.js'
 import { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { Interrupt } from './interrupt.js'
-import { LockMetrics } from './lock-metrics.js'
 import { lockShapes } from './option-shapes.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
@@ -50,6 +49,9 @@ import type {
   RunOptions,
   RunScope,
 } from './types.js'
+
+/** A caller may wait for as long as another one works. */
+const waitBoundsMs = [1, 5, 25, 100, 500, 2500, 10_000, 60_000, 300_000, 3600_000]
 
 const defaultTryTimeoutMs = 10_000
 const defaultCloseTimeoutMs = 2_000
@@ -470,3 +472,15 @@ class HeldGroup implements LockGroup {
 }
 
 publicMethods(HeldGroup.prototype)
+
+/** LockMetrics counts how long the callers of one `Locks` object wait for locks, permits and elections. */
+export class LockMetrics {
+  /** The acquisitions in progress. */
+  waiting = 0
+  /** The acquisitions that have ended, by outcome. `busy` means that the lock was taken and the caller did not wait. */
+  readonly waits = {
+    acquired: new Histogram(waitBoundsMs),
+    busy: new Histogram(waitBoundsMs),
+    failed: new Histogram(waitBoundsMs),
+  }
+}

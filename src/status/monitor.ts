@@ -1,6 +1,6 @@
 /** What a node or local store offers its status handler beyond the public interface. Only types. */
 
-import type { LockMetrics } from '../lock/lock-metrics.js'
+import type { LockMetrics } from '../lock/locks.js'
 import type { OperationMetrics } from '../shard/client/operation-metrics.js'
 import type { Store } from '../view/store.js'
 import type { MeasuredStatus, NodeStatus } from './node-status.js'

@@ -18,7 +18,7 @@ import { checkArgument, checkOptions, takeOptions } from '../base/options/option
 import { publicMethods } from '../base/public-calls.js'
 import { runtimeOf } from '../base/runtime.js'
 import { workOf } from '../base/store-work.js'
-import { BatchSize } from '../kv/calls/batch-size.js'
+import { BatchSize } from '../kv/calls/kv-arguments.js'
 import { stepOptions, withCopiedFence } from '../kv/calls/kv-conveniences.js'
 import { checkRangeOptions } from '../kv/calls/ranges.js'
 import { changedInPlaceError } from '../kv/calls/update-rules.js'
@@ -57,8 +57,7 @@ import { dropIndexes } from './indexes/stored-indexes.js'
 import { openMirror } from './mirror/mirror.js'
 import type { Mirror, MirrorOptions } from './mirror/types.js'
 import { readViewPage } from './paging.js'
-import { SchemaCodec, type UpdateCheck } from './schemas/schema-codec.js'
-import { validatorOf } from './schemas/validation.js'
+import { SchemaCodec, type UpdateCheck, validatorOf } from './schemas/schema-codec.js'
 import { AttemptView } from './transaction-view.js'
 import type {
   BuildIndexesOptions,

@@ -7,18 +7,18 @@
  * 2. The results share no memory with the caller.
  * 3. Copying stops at a limit, so the size of an argument that is refused does not matter.
  */
-
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
 import { checkArgument, checkPart, noOptions } from '../../base/options/options.js'
+import { workOf } from '../../base/store-work.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
 import { maxTtlMs, type WantedLifetime } from '../../protocol/entries/expiry.js'
 import { isInteger } from '../../protocol/entries/integer.js'
 import { type KeyCondition, type Step, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
-import { pendingLimits, type WriteLimits } from '../../protocol/limits.js'
+import { maxLimits, pendingLimits, type WriteLimits } from '../../protocol/limits.js'
 import type {
   BatchOperation,
   Compare,
@@ -31,7 +31,6 @@ import type {
   ValueLike,
 } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
-import { BatchSize } from './batch-size.js'
 import { copyBytes, leastBytesOf } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'
 
@@ -282,4 +281,40 @@ export function checkSignal(signal: AbortSignal | undefined): void {
     throw new InvalidArgumentError(
       'Expected `signal` to be an AbortSignal: if you have an AbortController, pass its `signal`',
     )
+}
+
+type BatchLimits = Pick<WriteLimits, 'maxBatchOperations' | 'maxBatchBytes'>
+
+/**
+ * Applies the limits of a batch while its parts are being copied or encoded. A batch that is too large is refused as soon
+ * as its parts so far exceed the limit, so it never takes more memory than the limit and one part.
+ */
+export class BatchSize {
+  readonly #maxBytes: number
+  #bytes = 0
+
+  /** An application's wrapper of a store does not reveal its limits, so it gets the highest that a store can have. */
+  static for(kv: object, operations: number): BatchSize {
+    return new BatchSize(workOf(kv).batchLimits ?? maxLimits, operations)
+  }
+
+  /** Throws InvalidArgumentError `TOO_MANY_OPERATIONS`. */
+  constructor({ maxBatchOperations, maxBatchBytes }: BatchLimits, operations: number) {
+    if (operations > maxBatchOperations)
+      throw new InvalidArgumentError(
+        `There are ${operations} conditions and operations, the limit is ${maxBatchOperations}`,
+        'TOO_MANY_OPERATIONS',
+      )
+    this.#maxBytes = maxBatchBytes
+  }
+
+  /** Counts a key or a value, and returns it. Throws InvalidArgumentError `BATCH_TOO_LARGE`. */
+  add<Part>(part: Part): Part {
+    this.#bytes += leastBytesOf(part)
+    if (this.#bytes <= this.#maxBytes) return part
+    throw new InvalidArgumentError(
+      `The keys and values have at least ${this.#bytes} bytes, the limit is ${this.#maxBytes}`,
+      'BATCH_TOO_LARGE',
+    )
+  }
 }

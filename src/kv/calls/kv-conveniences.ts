@@ -31,8 +31,8 @@ import type {
   WriteResult,
 } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
-import { BatchSize } from './batch-size.js'
 import { copy, copyBytes, leastBytesOf } from './copies.js'
+import { BatchSize } from './kv-arguments.js'
 import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
 
 /** What the composed calls need from a KV implementation. */

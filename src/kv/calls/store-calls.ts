@@ -21,9 +21,8 @@ import type {
   WriteResult,
 } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
-import { BatchSize } from './batch-size.js'
 import { copy, copyBytes } from './copies.js'
-import { listOf } from './kv-arguments.js'
+import { BatchSize, listOf } from './kv-arguments.js'
 import {
   type CompareAndSet,
   type ConvenienceOptions,

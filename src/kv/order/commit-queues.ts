@@ -17,6 +17,7 @@ import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { detached } from '../../base/detached.js'
 import { UnavailableError } from '../../base/errors.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { type Access, accessOf, type Footprint, type Ticket } from '../../protocol/keys/footprint.js'
@@ -25,7 +26,7 @@ import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { WaitOptions } from '../kv.js'
 import type { KeyState, Remaining } from '../transactions/backend.js'
 import { maxRoundMs, type QueuedCall, Round, RoundTurns } from './commit-round.js'
-import { relatedCalls } from './related-calls.js'
+import type { KeyAccess } from './key-order.js'
 
 /** The limit for the footprints of a round, by `bytesOf`. */
 export const maxRoundBytes = 1024 * 1024
@@ -288,4 +289,29 @@ function namesOf(calls: readonly QueuedCall[], kind: 'reads' | 'writes'): Set<st
   const names = new Set<string>()
   for (const { footprint } of calls) for (const { name } of footprint[kind]) names.add(name)
   return names
+}
+
+/**
+ * Divides calls into sets that have no conflict with each other, not even through one of the `earlier` calls. Each set
+ * keeps the order of `calls`. A key that is only read connects nothing.
+ */
+function relatedCalls<Call extends { readonly footprint: KeyAccess }>(
+  calls: readonly Call[],
+  earlier: readonly KeyAccess[],
+): Call[][] {
+  const accesses = [...calls.map(({ footprint }) => footprint), ...earlier]
+  const writerOf = new Map<string, number>()
+  for (const [at, { writes }] of accesses.entries()) for (const { name } of writes) writerOf.set(name, at)
+  // A disjoint-set forest over the positions in `accesses`, with path halving.
+  const parents = accesses.map((_, at) => at)
+  const rootOf = (start: number) => {
+    let at = start
+    for (; parents[at] !== at; at = parents[at]!) parents[at] = parents[parents[at]!]!
+    return at
+  }
+  for (const [at, { reads, writes }] of accesses.entries())
+    for (const { name } of [...reads, ...writes]) parents[rootOf(at)] = rootOf(writerOf.get(name) ?? at)
+  const sets = new Map<number, Call[]>()
+  for (const [at, call] of calls.entries()) getOrCreate(sets, rootOf(at), () => []).push(call)
+  return [...sets.values()]
 }

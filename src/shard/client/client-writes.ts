@@ -19,8 +19,7 @@ import { encodeTransaction } from '../../protocol/entries/transaction.js'
 import { textRangeOf } from '../../protocol/keys/footprint.js'
 import { shardOf, shardsOfRange } from '../../protocol/keys/sharding.js'
 import type { OperationSender, SenderOptions } from './operation-sender.js'
-import { JoinedError, WriteOperation, type WriteOutcome, type WriteSpec } from './operations.js'
-import { commonShard, keysIn } from './reshard.js'
+import { commonShard, JoinedError, keysIn, WriteOperation, type WriteOutcome, type WriteSpec } from './operations.js'
 
 const noKey = new Uint8Array(0)
 

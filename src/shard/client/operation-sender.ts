@@ -1,6 +1,6 @@
 /**
- * OperationSender sends operations to their groups. It batches the operations of one event loop tick into requests
- * (batching.ts). Replies go to reply-handler.ts, and failover.ts handles the requests that get none.
+ * OperationSender sends operations to their groups. It batches the operations of one event loop tick into requests.
+ * Replies go to reply-handler.ts, and failover.ts handles the requests that get none.
  *
  * Invariants:
  * 1. A write keeps its id (session and sequence number) across retries, so it takes effect at most once
@@ -9,8 +9,10 @@
  * 3. An operation that was sent more than once is settled by the first reply.
  * 4. The bytes of writes in flight to one group are limited. Writes that have waited too long give way to newer ones.
  * 5. Operations on a moving shard delay no others. They are sent separately until a group has served that shard.
+ * 6. Operations on the same shard keep their order, except that one that has met a lock may be overtaken.
  */
 
+import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel } from '../../base/runtime.js'
@@ -19,7 +21,6 @@ import { CommandType } from '../../protocol/entries/command.js'
 import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import { Consistency, type ReadResult, RequestKind } from '../../protocol/messages/kv-protocol.js'
 import { reservationPollMs } from '../../protocol/messages/transaction-protocol.js'
-import { separateWaiting, splitIntoRequests } from './batching.js'
 import type { ClientContext } from './client-context.js'
 import { ClientSession } from './client-session.js'
 import { Failover, minBytesPerMs } from './failover.js'
@@ -31,6 +32,8 @@ import {
   type ReadOperation,
   ShardsMovedError,
   type SingleOperation,
+  shardOfOperation,
+  sizeOf,
   type WriteOperation,
 } from './operations.js'
 import { type PendingLimits, PendingOperations } from './pending-operations.js'
@@ -62,6 +65,9 @@ const defaultSessionTtlMs = 600_000
 const minReadsForEarlyFlush = 32
 /** The interval at which deadlines are checked, which is the precision of `timeoutMs`. */
 const sweepIntervalMs = 20
+const maxOperationsPerRequest = 4096
+/** A write request becomes one log entry, and a follower hears no heartbeat while an entry crosses a thin link. */
+export const maxBytesPerRequest = 128 * 1024
 
 export class OperationSender {
   readonly metrics = new OperationMetrics()
@@ -398,3 +404,50 @@ export class OperationSender {
 
 const isLeaseWrite = ({ type }: WriteOperation): boolean => type === CommandType.lease
 const isUnstamped = ({ sessionStart }: WriteOperation): boolean => sessionStart === 0
+const sessionStartOf = (operation: Operation): number => (operation.kind === 'write' ? operation.sessionStart : 0)
+const isBlocked = (operation: Operation): boolean => operation.isBlocked
+
+/**
+ * Splits operations into requests that are limited in operations and in bytes, each with one session start. A single
+ * larger operation is sent alone. Settled operations are skipped.
+ */
+function splitIntoRequests(operations: readonly Operation[]): { operations: readonly Operation[]; bytes: number }[] {
+  const result: { operations: readonly Operation[]; bytes: number }[] = []
+  let current: Operation[] = []
+  let bytes = 0
+  for (const operation of operations) {
+    if (operation.settled) continue
+    const size = sizeOf(operation)
+    const isFull = current.length >= maxOperationsPerRequest || bytes + size > maxBytesPerRequest
+    if (current.length > 0 && (isFull || sessionStartOf(operation) !== sessionStartOf(current[0]!))) {
+      result.push({ operations: current, bytes })
+      current = []
+      bytes = 0
+    }
+    current.push(operation)
+    bytes += size
+  }
+  if (current.length > 0) result.push({ operations: current, bytes })
+  return result
+}
+
+/**
+ * Puts the operations of each moving shard, and those that wait for a lock on each key, into a list of their own, so
+ * that they delay no other operation.
+ */
+function separateWaiting(
+  operations: readonly Operation[],
+  movingShards: ReadonlySet<number>,
+): readonly (readonly Operation[])[] {
+  if (movingShards.size === 0 && !operations.some(isBlocked)) return [operations]
+  const lists = new Map<string | number | null, Operation[]>()
+  for (const operation of operations) {
+    const shard = shardOfOperation(operation)
+    let key: string | number | null = shard !== null && movingShards.has(shard) ? shard : null
+    if (operation.isBlocked && 'key' in operation) key = `${shard} ${toLatin1(operation.key)}`
+    const list = lists.get(key)
+    if (list === undefined) lists.set(key, [operation])
+    else list.push(operation)
+  }
+  return [...lists.values()]
+}

@@ -2,11 +2,11 @@
  * The operations of the KV client and their errors. An operation represents one pending call. It settles exactly once:
  * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
-
 import { copyOf } from '../../base/bytes.js'
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
+import { crossShard } from '../../kv/calls/kv-arguments.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
 import type { KeyValue, ReadOptions, WaitOptions } from '../../kv/kv.js'
 import {
@@ -15,10 +15,12 @@ import {
   type CommandResult,
   CommandStatus,
   CommandType,
+  metaShard,
 } from '../../protocol/entries/command.js'
 import { actionOf, StepAction } from '../../protocol/entries/commit-step.js'
 import { maxLeaseKeys, type WantedLifetime } from '../../protocol/entries/expiry.js'
-import { maxResultBytes, readTransaction, StepKind } from '../../protocol/entries/transaction.js'
+import { maxResultBytes, readTransaction, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
+import { shardOf } from '../../protocol/keys/sharding.js'
 import type {
   Consistency,
   KeyResult,
@@ -319,4 +321,34 @@ export class JoinedError extends Error {}
 export function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
   // Copy the value, which is a view of a frame that contains many others.
   return result && { key, value: copyOf(result.value), version: result.version, revision: result.revision }
+}
+
+/**
+ * Corrects the shard of an operation that was requested before the node knew how many shards its cluster has. It must
+ * never have been sent, so that no group has seen its old shard. Throws InvalidArgumentError if the keys are in several
+ * of the cluster's shards, and JoinedError for an operation that names shards but no keys: a scan or a lease command.
+ */
+export function recomputeShard(operation: Operation, shards: number): void {
+  if (shardOfOperation(operation) === metaShard) return
+  if (operation.kind === 'read') operation.shard = shardOf(operation.key, shards)
+  else if (operation.kind === 'ttl') {
+    const { key } = operation.request
+    operation.request = { shard: shardOf(key, shards), key }
+  } else if (operation.kind === 'write' && operation.type !== CommandType.lease) {
+    const { type, key, value, fence } = operation
+    const keys = type === CommandType.transaction ? keysIn(readTransaction(value!)) : [key]
+    operation.shard = commonShard(fence === undefined ? keys : [...keys, fence.key], shards)
+  } else throw new JoinedError()
+}
+
+/** Returns the keys of a transaction's conditions and operations. */
+export function keysIn({ compares, branches }: Transaction): Uint8Array[] {
+  return [...compares, ...branches.flat()].map(({ key }) => key)
+}
+
+/** Returns the shard of keys that must share one. Throws InvalidArgumentError if they do not. */
+export function commonShard(keys: readonly Uint8Array[], shards: number): number {
+  const shard = shardOf(keys[0]!, shards)
+  if (keys.every((key) => shardOf(key, shards) === shard)) return shard
+  throw crossShard(`The keys of this write are in several of the cluster's ${shards} shards`)
 }

@@ -23,11 +23,11 @@ import {
   isUncertain,
   listenForAbort,
   type Operation,
+  recomputeShard,
   shardOfOperation,
   sizeOf,
   type WriteOperation,
 } from './operations.js'
-import { recomputeShard } from './reshard.js'
 
 export interface PendingLimits {
   /** The default timeout of an operation. */

@@ -6,10 +6,11 @@
  * 1. A catalog never uses an id twice, and only the last record with a name can be live.
  * 2. An index that a writer has ignored is not live, so no process completes its build or looks anything up in it.
  * 3. Only records gain fields: a process keeps unknown fields of a record, but not those of the catalog.
+ * 4. A cached catalog only says which keys to read. Forgetting it makes no stored index wrong.
  */
-
-import { asBuffer, fromLatin1 } from '../../base/bytes.js'
+import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { printableKey } from '../../base/printable.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyValue } from '../../kv/kv.js'
@@ -126,4 +127,36 @@ export function withFields(catalog: Catalog, records: readonly IndexRecord[], fi
 export function withFailure(catalog: Catalog, records: readonly IndexRecord[], failure: string): Catalog {
   const failures = Math.max(0, ...records.map((record) => record.failures ?? 0)) + 1
   return withFields(catalog, records, { state: 'dropping', failure, failures, resetId: `failure ${failures}` })
+}
+
+/** Both are undefined if the view had no catalog. */
+export interface CachedCatalog {
+  readonly text: string | undefined
+  readonly catalog: Catalog | undefined
+}
+
+/**
+ * The last catalog of each view that a store has read. The cache belongs to the store, because applications often create
+ * a new view for each request.
+ */
+const caches = new WeakMap<object, Map<string, CachedCatalog>>()
+const maxCachedCatalogs = 10_000
+
+export const cachedCatalogOf = (store: object, root: string): CachedCatalog | undefined => caches.get(store)?.get(root)
+
+/** Parses and caches a catalog. If it has not changed, the result is the same object as before. */
+export function cacheCatalog(
+  store: object,
+  root: string,
+  entry: Pick<KeyValue, 'key' | 'value'> | undefined,
+): Catalog | undefined {
+  const before = cachedCatalogOf(store, root)
+  const text = entry && toLatin1(entry.value)
+  if (before !== undefined && before.text === text) return before.catalog
+  const catalog = parseCatalog(entry)
+  const cache = getOrCreate(caches, store, () => new Map<string, CachedCatalog>())
+  cache.delete(root)
+  cache.set(root, { text, catalog })
+  if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)
+  return catalog
 }

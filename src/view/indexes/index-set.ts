@@ -19,6 +19,8 @@ import type { ViewFormat } from '../format.js'
 import { escapeBraces } from '../key-parts.js'
 import {
   type Catalog,
+  cacheCatalog,
+  cachedCatalogOf,
   currentRecords,
   describeIndex,
   type IndexKind,
@@ -26,7 +28,6 @@ import {
   isLive,
   isSameKind,
 } from './catalog.js'
-import { cacheCatalog, cachedCatalogOf } from './catalog-cache.js'
 import {
   computePositions,
   confirmPositions,

@@ -23,6 +23,7 @@ import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from '../chunks.js'
 import {
   type Catalog,
+  cacheCatalog,
   currentRecords,
   emptyCatalog,
   type IndexRecord,
@@ -31,7 +32,6 @@ import {
   parseCatalog,
   withFields,
 } from './catalog.js'
-import { cacheCatalog } from './catalog-cache.js'
 import { liftGuard } from './guards.js'
 import { baseOf, entriesOf, listedName, progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 

@@ -20,8 +20,7 @@ import type { DecodingWatch, WatchChange } from '../../kv/kv.js'
 import type { StoreBounds } from '../format.js'
 import { Reloads } from '../reloads.js'
 import { type EntriesOptions, MirrorEntries, type MirrorEntry } from './entries.js'
-import { Freshness, momentOf } from './freshness.js'
-import { refreshEvery } from './refresher.js'
+import { Freshness, momentOf, refreshEvery } from './freshness.js'
 
 /** It keeps the age meaningful if `maxStaleMs` is large or infinite. */
 const maxRefreshMs = 5000

@@ -1,5 +1,6 @@
 /**
- * Freshness knows the age of a mirror, and runs the syncs that renew it, one at a time.
+ * Freshness knows the age of a mirror, and runs the syncs that renew it, one at a time. The background syncs of all
+ * mirrors of a store start in the same tick, so that they share one request to each group.
  *
  * Invariants:
  * 1. The age counts from when the last successful sync began, however late it ended.
@@ -7,9 +8,11 @@
  * 3. A caller is resolved only by a sync that began after its call, and leaves nothing behind when it gives up.
  */
 import { inBackground } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { isTransient } from '../../base/retry.js'
-import type { Runtime } from '../../base/runtime.js'
+import { type Cancel, type Runtime, runtimeOf } from '../../base/runtime.js'
 import type { DecodingWatch } from '../../kv/kv.js'
 
 export interface Moment {
@@ -96,4 +99,35 @@ export class Freshness {
     }
     this.#isRunning = false
   }
+}
+
+/** Starts the background syncs of one store, at the shortest interval that any of its mirrors needs. */
+interface Refresher {
+  readonly loop: ControlLoop
+  readonly intervals: Map<() => void, number>
+}
+
+const refreshers = new WeakMap<object, Refresher>()
+
+/** Calls `refresh` at least once per interval, until the returned function is called. */
+export function refreshEvery(store: object, intervalMs: number, refresh: () => void): Cancel {
+  const { loop, intervals } = getOrCreate(refreshers, store, () => createRefresher(store))
+  intervals.set(refresh, intervalMs)
+  loop.wakeWithin(intervalMs)
+  return () => {
+    if (!intervals.delete(refresh) || intervals.size > 0) return
+    loop.close()
+    refreshers.delete(store)
+  }
+}
+
+function createRefresher(store: object): Refresher {
+  const intervals = new Map<() => void, number>()
+  const loop: ControlLoop = new ControlLoop(runtimeOf(store), () => {
+    for (const [refresh, intervalMs] of intervals) {
+      loop.wakeWithin(intervalMs)
+      refresh()
+    }
+  })
+  return { loop, intervals }
 }

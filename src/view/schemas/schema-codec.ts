@@ -7,10 +7,10 @@
  */
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import type { SchemaOptions, StandardSchema, ValueCodec } from '../types.js'
+import { describe } from '../../base/options/messages.js'
+import type { SchemaIssue, SchemaOptions, StandardSchema, ValueCodec } from '../types.js'
 import { containsCurrentTime, letClockAdvance, synchronous } from '../user-functions.js'
 import { findDifference, findStripped, hasPrivateFields, leavesOf, textOfLeaf } from '../value-contents.js'
-import { type Validate, validatorOf } from './validation.js'
 
 export interface SchemaDeclaration<Value> extends SchemaOptions {
   readonly schema: StandardSchema<unknown, Value>
@@ -118,3 +118,35 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
 /** Maps each leaf of a value, together with its path, to that path. */
 const leafTextsOf = (value: unknown): ReadonlyMap<string, string> =>
   new Map(leavesOf(value).map(([path, leaf]) => [`${path}\0${textOfLeaf(leaf)}`, path]))
+
+/** Returns the schema's output. Throws InvalidArgumentError `INVALID_VALUE`, or what the schema throws. */
+export type Validate<Output = unknown> = (input: unknown) => Output
+
+const maxShownIssues = 5
+
+/** Throws InvalidArgumentError if the argument is no Standard Schema. */
+export function validatorOf<Output>(schema: StandardSchema<unknown, Output>): Validate<Output> {
+  const standard = schema?.['~standard']
+  if (standard?.version !== 1 || typeof standard.validate !== 'function')
+    throw new InvalidArgumentError(
+      `Expected \`schema\` to be a Standard Schema, such as one of zod, Valibot or ArkType, got ${describe(schema)}`,
+    )
+  return (input) => {
+    // zod also returns a promise if a function of a synchronous schema throws.
+    const result = synchronous<{ readonly value?: Output; readonly issues?: readonly SchemaIssue[] | undefined }>(
+      standard.validate(input),
+      'a function of the schema has thrown, or the schema',
+    )
+    if (!result.issues) return result.value as Output
+    const issues = Array.from(result.issues)
+    const shown = issues.slice(0, maxShownIssues).map(describeIssue).join('; ')
+    throw new InvalidArgumentError(`The value does not match the schema: ${shown}`, 'INVALID_VALUE', {
+      cause: { issues },
+    })
+  }
+}
+
+function describeIssue({ message, path = [] }: SchemaIssue): string {
+  const names = Array.from(path, (segment) => String(typeof segment === 'object' ? segment.key : segment))
+  return names.length === 0 ? message : `${names.join('.')}: ${message}`
+}
