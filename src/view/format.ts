@@ -18,7 +18,7 @@ import { limitOf } from '../kv/calls/ranges.js'
 import type { KeyLike, KeyValue, ScanOptions, ValueLike } from '../kv/kv.js'
 import { copyEntry } from '../kv/transactions/prediction.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
-import { type Encoded, SchemaCodec } from './schemas/schema-codec.js'
+import { type Encoded, SchemaCodec } from './schema-codec.js'
 import type { UnreadableOptions, ValueCodec, ViewEntry, ViewScanOptions } from './types.js'
 import { synchronous } from './user-functions.js'
 

@@ -16,7 +16,7 @@ import { lookupsOf } from './indexes/index-lookup.js'
 import { track } from './indexes/index-maintenance.js'
 import type { IndexSet } from './indexes/index-set.js'
 import { readViewPage } from './paging.js'
-import type { UpdateCheck } from './schemas/schema-codec.js'
+import type { UpdateCheck } from './schema-codec.js'
 import type {
   Page,
   PageOptions,

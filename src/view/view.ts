@@ -57,7 +57,7 @@ import { dropIndexes } from './indexes/stored-indexes.js'
 import { openMirror } from './mirror/mirror.js'
 import type { Mirror, MirrorOptions } from './mirror/types.js'
 import { readViewPage } from './paging.js'
-import { SchemaCodec, type UpdateCheck, validatorOf } from './schemas/schema-codec.js'
+import { SchemaCodec, type UpdateCheck, validatorOf } from './schema-codec.js'
 import { AttemptView } from './transaction-view.js'
 import type {
   BuildIndexesOptions,

@@ -5,12 +5,12 @@
  * 1. Only the schema's output is stored, and only if a read returns it unchanged.
  * 2. A write that is derived from a stored value drops no field of it, and converts none a second time.
  */
-import { toBytes } from '../../base/bytes.js'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { describe } from '../../base/options/messages.js'
-import type { SchemaIssue, SchemaOptions, StandardSchema, ValueCodec } from '../types.js'
-import { containsCurrentTime, letClockAdvance, synchronous } from '../user-functions.js'
-import { findDifference, findStripped, hasPrivateFields, leavesOf, textOfLeaf } from '../value-contents.js'
+import { toBytes } from '../base/bytes.js'
+import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
+import type { SchemaIssue, SchemaOptions, StandardSchema, ValueCodec } from './types.js'
+import { containsCurrentTime, letClockAdvance, synchronous } from './user-functions.js'
+import { findDifference, findStripped, hasPrivateFields, leavesOf, textOfLeaf } from './value-contents.js'
 
 export interface SchemaDeclaration<Value> extends SchemaOptions {
   readonly schema: StandardSchema<unknown, Value>
