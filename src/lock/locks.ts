@@ -52,7 +52,6 @@ import type {
 
 /** A caller may wait for as long as another one works. */
 const waitBoundsMs = [1, 5, 25, 100, 500, 2500, 10_000, 60_000, 300_000, 3600_000]
-
 const defaultTryTimeoutMs = 10_000
 const defaultCloseTimeoutMs = 2_000
 

@@ -286,8 +286,8 @@ export function checkSignal(signal: AbortSignal | undefined): void {
 type BatchLimits = Pick<WriteLimits, 'maxBatchOperations' | 'maxBatchBytes'>
 
 /**
- * Applies the limits of a batch while its parts are being copied or encoded. A batch that is too large is refused as soon
- * as its parts so far exceed the limit, so it never takes more memory than the limit and one part.
+ * Applies the limits of a batch while its parts are being copied or encoded. A batch that is too large is refused as
+ * soon as its parts so far exceed the limit, so it never takes more memory than the limit and one part.
  */
 export class BatchSize {
   readonly #maxBytes: number

@@ -1,7 +1,7 @@
 /**
- * CallWindow is admission control for transactions and lock acquisitions, which consist of several requests. Without it,
- * the calls of a burst advance side by side, and reach their deadline together. That happens even if they have no key in
- * common, so the queues of this directory cannot prevent it. base/store-work.ts limits the number of calls.
+ * CallWindow is admission control for transactions and lock acquisitions, which consist of several requests. Without
+ * it, the calls of a burst advance side by side, and reach their deadline together. That happens even if they have no
+ * key in common, so the queues of this directory cannot prevent it. base/store-work.ts limits the number of calls.
  *
  * Invariants:
  * 1. Only the first request of a call waits, so calls that have begun finish first.

@@ -1,6 +1,6 @@
 /**
- * UpdateOrder decides when each attempt of an `update`, `updateMany` or `touch` runs. A call that has lost, or whose key
- * is contended, takes a turn (turns.ts). An `update` that is held up even so moves on to a commit queue.
+ * UpdateOrder decides when each attempt of an `update`, `updateMany` or `touch` runs. A call that has lost, or whose
+ * key is contended, takes a turn (turns.ts). An `update` that is held up even so moves on to a commit queue.
  *
  * The commit queue alone would not do. Most conflicts involve two calls, and a second compare-and-set settles them more
  * cheaply than a round with a reservation. A round also shows a function values that are not stored yet, which

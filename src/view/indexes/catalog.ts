@@ -136,8 +136,8 @@ export interface CachedCatalog {
 }
 
 /**
- * The last catalog of each view that a store has read. The cache belongs to the store, because applications often create
- * a new view for each request.
+ * The last catalog of each view that a store has read. The cache belongs to the store, because applications often
+ * create a new view for each request.
  */
 const caches = new WeakMap<object, Map<string, CachedCatalog>>()
 const maxCachedCatalogs = 10_000
