@@ -33,7 +33,7 @@ const operations: Operations = {
   get: async (key) => (await store.kv.get(key))?.value,
 }
 // `status()` would block this thread while the engine is busy.
-const status = async () => ('cluster' in store ? await store.monitor.status() : store).archive
+const status = async () => (await store.monitor.status()).archive
 
 const delays = monitorEventLoopDelay({ resolution: 2 })
 delays.enable()

@@ -99,6 +99,7 @@ export {
 } from './mapreduce/index.js'
 export { open } from './node/environment/open.js'
 export type * from './node/environment/types.js'
+export type { Quorate } from './node/facade.js'
 export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
 export { Node, type NodeEvents } from './node/node.js'
 export {
@@ -138,6 +139,7 @@ export type {
   Replication,
 } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
+export type { LocalStatus, StoreStatus } from './status/store-status.js'
 export type { ZoneEntry } from './status/zones.js'
 export { type TransportFactory, transportFromModule } from './transport/module.js'
 export type { Refusal } from './transport/rpc/messenger.js'

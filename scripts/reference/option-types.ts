@@ -56,7 +56,7 @@ export interface Keys {
   /**
    * Calls that wait
    *
-   * A call that has no section of its own, such as `node.ready()` or `locks.inspect()`, takes these options. Where a
+   * A call that has no section of its own, such as `store.ready()` or `locks.inspect()`, takes these options. Where a
    * call has another default timeout, the [API reference](api/README.md) says so.
    */
   wait: q.WaitOptions
@@ -199,7 +199,7 @@ export interface Queues {
 
 /** MapReduce */
 export interface MapReduce {
-  /** `node.mapReduce` */
+  /** `store.mapReduce` */
   job: q.JobOptions
   /** `defineJob` */
   definition: q.JobDefinition
@@ -207,7 +207,7 @@ export interface MapReduce {
   join: q.JoinDefinition<unknown, unknown, unknown>
   /** `fromFiles` */
   fromFiles: q.FromFilesOptions
-  /** `node.jobs` */
+  /** `store.jobs` */
   jobs: q.WaitOptions
   /** `fromKv` */
   fromKv: Argument<typeof q.fromKv, 0>

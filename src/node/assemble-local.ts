@@ -10,7 +10,7 @@ import { CorruptionError } from '../base/errors.js'
 import { failureFields } from '../base/notice-fields.js'
 import { withDefaults } from '../base/options/options.js'
 import { protocol } from '../base/protocol.js'
-import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
 import { createWarner } from '../engine/local/corruption.js'
 import { LocalEngine } from '../engine/local/local-engine.js'
@@ -32,28 +32,26 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
 import { Notices, publishTo } from '../status/notices.js'
+import type { LocalStatus } from '../status/store-status.js'
 import { archivedLocalStore } from './archiving.js'
 import { closeJobs } from './close-jobs.js'
-import { type Closer, keepAlive } from './lifecycle.js'
+import type { FacadeParts } from './facade.js'
+import { keepAlive } from './lifecycle.js'
+import { LocalHealth } from './local-health.js'
 import type { LocalOptions } from './options.js'
-import { closeLocks } from './shutdown.js'
+import { closeLocks, Shutdown } from './shutdown.js'
 import { createKvClient, taskSettings } from './wiring.js'
 
 /** The assembled components that a `LocalStore` delegates to. */
-export interface LocalParts {
-  readonly runtime: Runtime
+export interface LocalParts extends Omit<FacadeParts<LocalStatus>, 'noun' | 'isReady'> {
   readonly engine: LocalEngine
-  readonly kv: KvClient
-  readonly locks: ReturnType<typeof createNodeLocks>
-  readonly runner: JobRunner
+  readonly health: LocalHealth
   readonly archiver: Archiver | undefined
   readonly readKey: ReadKey
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
   stopServing(cause?: unknown): void
-  /** What `close` runs, in this order. */
-  readonly closers: Closer[]
 }
 
 /** Opens the data directory. Rejects as documented for `openLocal`. */
@@ -182,7 +180,24 @@ export function assembleLocal(
     releaseProcess,
   ]
   const readKey = () => options.archive?.encryptionKey
-  return { runtime, engine, kv, locks, runner, archiver, readKey, createClient, stopServing, closers }
+  const health = new LocalHealth({ engine, runner, archiver })
+  const monitor = { kv, operations: kv.metrics, locks: locks.metrics, status: async () => health.measuredStatus() }
+  const shutdown = new Shutdown(kv)
+  return {
+    runtime,
+    engine,
+    kv,
+    locks,
+    runner,
+    health,
+    monitor,
+    shutdown,
+    archiver,
+    readKey,
+    createClient,
+    stopServing,
+    closers,
+  }
 }
 
 function noticesOf({ runtime = systemRuntime, logger }: LocalOptions): Notices {

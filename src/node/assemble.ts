@@ -13,9 +13,10 @@ import type { MapEditor } from '../cluster/map-keeper.js'
 import { createNodeLocks } from '../lock/locks.js'
 import type { Placement } from '../mapreduce/api/runner-context.js'
 import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
+import type { KvClient } from '../shard/client/kv-client.js'
+import type { ClusterContext } from '../shard/router.js'
 import { statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
-import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
 import { encryptionOf } from './archiving.js'
 import { closeJobs } from './close-jobs.js'
@@ -27,11 +28,8 @@ import { closeLocks, Shutdown } from './shutdown.js'
 import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
-export interface NodeBase
-  extends Omit<
-    NodeParts,
-    'locks' | 'runner' | 'cluster' | 'health' | 'notReadyReasons' | 'monitor' | 'clusterStatus' | 'shutdown'
-  > {
+export interface NodeBase extends ClusterContext {
+  readonly client: KvClient
   readonly keeper: MapEditor
   readonly checkState: CoordinatorOptions['state']
   readonly createHealth: (runningJobs: () => readonly JobStatus[]) => Health
@@ -62,7 +60,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const lastBackup = new LastBackup({ runtime, client, onWarning })
   const encryption = encryptionOf(client, options.archive)
   const cluster = new Administration({ ...administration, checks, lastBackup, encryption })
-  const monitor: Monitor = {
+  const monitor: NodeParts['monitor'] = {
     kv: client,
     operations: client.metrics,
     locks: locks.metrics,
@@ -71,19 +69,20 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   }
   const clusterStatus: NodeParts['clusterStatus'] = (wait) =>
     statusOfCluster({ ...base, own: () => monitor.status() }, wait)
-  const shutdown = new Shutdown(client, () => node.close().then(() => node.status().archive))
-  const node: Node = new Node({
-    ...base,
+  return new Node({
+    nodeId,
+    runtime,
+    kv: client,
     locks,
     runner,
     cluster,
     health,
-    notReadyReasons,
+    isReady: (status, isLate) => notReadyReasons(status).length === 0 && (isLate || health.hasPolledGroups()),
     monitor,
     clusterStatus,
-    shutdown,
+    shutdown: new Shutdown(client),
+    closers,
   })
-  return node
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */

@@ -29,6 +29,7 @@ import type { Notices } from '../status/notices.js'
 import type { Readiness } from '../status/readiness.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
 import type { Transport } from '../transport/transport.js'
+import type { StoreHealth } from './facade.js'
 
 /** The components that only a member has. */
 export interface MemberParts extends MemberContext {
@@ -54,20 +55,15 @@ export interface NodeHealthOptions extends ClusterContext {
 }
 
 /** What a `Node` knows about its own health. */
-export interface Health {
-  /** The error that stopped the whole node, or null. */
-  readonly failure: unknown
+export interface Health extends StoreHealth<NodeStatus> {
   /** Records that the node has failed, or only its replica of `corruptGroup`. */
   fail(error: unknown, corruptGroup?: number): void
-  status(): NodeStatus
   /** Returns the status with a member's measurements. It does not block the calling thread. */
   measuredStatus(): MeasuredStatus | Promise<MeasuredStatus>
   /** Describes what this node knows to be in the way of its calls, for error messages. Undefined if nothing is. */
   whyWaiting(): string | undefined
   /** Whether the groups without a replica on this node have been polled. If not, it starts a poll. */
   hasPolledGroups(): boolean
-  /** Stops the background work. From now on the status says that the node is closed. */
-  close(): void
 }
 
 export class NodeHealth implements Health {

@@ -1,47 +1,39 @@
 /**
- * LocalStore provides the store, locks and jobs of a node on a single LevelDB database, without replication. It is
- * meant for tests, tools and small applications.
+ * LocalStore puts the facade on a single LevelDB database, without replication, and adds its backups. It is meant for
+ * tests, tools and small applications.
  *
  * Invariants:
  * 1. Callers see no difference from a cluster of one node except speed: the same client, protocol, service and state
  *    machine serve both.
  * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause. So is
  *    corruption that a write finds in an internal record. Other corruption rejects only the call that met it.
- * 3. `close` releases every timer, file and thread, even if an earlier step fails.
- * 4. When the store has opened, no lock is held, except as lock/sole-owner.ts describes.
+ * 3. When the store has opened, no lock is held, except as lock/sole-owner.ts describes.
  */
 
-import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
 import type { BackupEnvironment, BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, checkNoRestoreAwaited, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import { backupShapes } from '../backup/option-shapes.js'
 import type { RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
-import { ClosedError } from '../base/errors.js'
-import { waitShape } from '../base/options/option-kinds.js'
-import { checkOptions, checkTimeout } from '../base/options/options.js'
+import { checkOptions } from '../base/options/options.js'
 import { hasDatabase } from '../base/owned-paths.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import type { DowntimeService } from '../engine/service/downtime.js'
 import type { DiskSpaceStatus } from '../engine/space/space-monitor.js'
-import type { KV, WaitOptions } from '../kv/kv.js'
-import type { Locks, NamedLock } from '../lock/index.js'
+import type { KV } from '../kv/kv.js'
 import { defaultPrefix } from '../lock/queue-entries.js'
 import { clearEarlierLocks } from '../lock/sole-owner.js'
-import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
-import type { LocalMonitor } from '../status/monitor.js'
+import type { LocalStatus } from '../status/store-status.js'
 import { guardStoredViews } from '../view/indexes/stored-indexes.js'
-import type { Store } from '../view/store.js'
 import { checkEmptyStart, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
 import { assembleLocal, countDowntime, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
-import { type Closer, closeInOrder } from './lifecycle.js'
+import { Facade } from './facade.js'
 import type { LocalOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
-import { Shutdown, type ShutdownOptions, type ShutdownResult } from './shutdown.js'
 import { whenFree } from './when-free.js'
 
 /** The events of a `LocalStore`. */
@@ -109,55 +101,18 @@ async function guardEarlierIndexes(store: LocalStore, engine: LocalEngine): Prom
   engine.markGuarded().catch(() => {})
 }
 
-/** An open store without replication. Create one with `openLocal`. */
-export class LocalStore extends EventEmitter<LocalEvents> {
-  /** The key-value store, with the same interface as a node's. */
-  readonly kv: Store
-  /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
-  readonly locks: Locks
+/** An open store without replication. Create one with `openLocal`. It is an `EventEmitter` of {@link LocalEvents}. */
+export class LocalStore extends Facade<LocalStatus, LocalEvents> {
   /** What `restoreFrom` has restored while the store was opened, with the time of an archive's restore point. */
   readonly restored: RestoreSummary | undefined
   readonly #parts: LocalParts
-  readonly #shutdown: Shutdown
   #environment: BackupEnvironment | undefined
-  #failure: unknown = null
-  #closing: Promise<void> | null = null
 
   /** @internal */
   constructor(parts: LocalParts, restored?: RestoreSummary) {
-    super()
+    super({ ...parts, noun: 'store', isReady: () => true })
     this.restored = restored
     this.#parts = parts
-    this.#shutdown = new Shutdown(parts.kv, () => this.close().then(() => this.archive))
-    this.kv = parts.kv
-    this.locks = parts.locks
-  }
-
-  /** Returns the lock with this name, which all users of this store share. See `Node.lock`. */
-  lock(name: string): NamedLock {
-    return this.locks.lock(name)
-  }
-
-  /**
-   * Runs a MapReduce job on this machine: in child processes, or on the calling thread with `engine: 'inline'`. See
-   * `Node.mapReduce`.
-   */
-  mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
-    options: JobOptions<Output, Name> & NeededParams<Name>,
-  ): JobHandle<Output> {
-    return this.#parts.runner.run(options)
-  }
-
-  /**
-   * Returns a handle for a job that runs here, or that was `detached` before the store was last opened. See `Node.job`.
-   */
-  job(jobId: string): JobHandle {
-    return this.#parts.runner.job(jobId)
-  }
-
-  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Node.jobs`. */
-  jobs(options?: WaitOptions): Promise<JobSummary[]> {
-    return this.#parts.runner.jobs(options)
   }
 
   /**
@@ -193,17 +148,17 @@ export class LocalStore extends EventEmitter<LocalEvents> {
 
   /** Whether disk space is low, or so low that writes are refused. Undefined if the file system reports no size. */
   get diskSpace(): DiskSpaceStatus | undefined {
-    return this.#parts.engine.space?.monitor.status
+    return this.status().diskSpace
   }
 
   /** The state of continuous backup. Undefined without the option `archive`. */
   get archive(): ArchiveStatus | undefined {
-    return this.#parts.archiver?.status()
+    return this.status().archive
   }
 
   /** The error that stopped the store, or null while it is healthy. */
   get failure(): unknown {
-    return this.#failure
+    return this.#parts.health.failure
   }
 
   /** @internal Creates another client, with its own session. */
@@ -213,71 +168,12 @@ export class LocalStore extends EventEmitter<LocalEvents> {
 
   /** @internal */
   fail(error: unknown): void {
-    if (this.#failure !== null) return
-    this.#failure = error
-    this.#parts.stopServing(error)
+    const { health, stopServing } = this.#parts
+    if (health.failure !== null) return
+    health.failure = error
+    stopServing(error)
     // The event is emitted later, so that a listener that throws cannot keep callers from getting their responses.
     queueMicrotask(() => this.emit('failure', error))
-  }
-
-  /** @internal */
-  get localMonitor(): LocalMonitor {
-    const { kv, locks, engine, runner } = this.#parts
-    const status = () => {
-      const { failure, archive, diskSpace } = this
-      const { freeBytes, totalBytes } = engine.space?.volume ?? {}
-      return {
-        id: engine.identity.id,
-        failure,
-        ...(this.#closing && { isClosed: true as const }),
-        jobs: runner.running(),
-        disk: { freeBytes, totalBytes },
-        ...(archive && { archive }),
-        ...(diskSpace && { diskSpace }),
-      }
-    }
-    return { kv, operations: kv.metrics, locks: locks.metrics, status }
-  }
-
-  /**
-   * Resolves at once, because an open local store is ready. See `Node.ready`.
-   *
-   * @throws ClosedError if the store has failed, is shutting down or is closed.
-   */
-  async ready(options?: WaitOptions): Promise<void> {
-    const { signal, timeoutMs = 0 } = checkOptions(waitShape, options)
-    checkTimeout('timeoutMs', timeoutMs)
-    signal?.throwIfAborted()
-    if (this.#closing !== null) throw new ClosedError('The store is closed')
-    this.#shutdown.throwIfStarted()
-    if (this.#failure !== null) throw new ClosedError('The store has stopped serving', { cause: this.#failure })
-  }
-
-  /** Lets running work finish, and then closes the store. See `Node.shutdown`. */
-  async shutdown(options?: ShutdownOptions): Promise<ShutdownResult> {
-    return this.#shutdown.run(options)
-  }
-
-  /** @internal Adds a last step to `close`. */
-  addCloser(closer: Closer): void {
-    this.#parts.closers.push(closer)
-  }
-
-  /**
-   * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
-   * same promise. With `archive`, it first waits up to 10 seconds for a last restore point, and `archive.closeError` says if there is none.
-   *
-   * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays
-   * locked, and the process cannot exit, until the disk responds.
-   */
-  close(): Promise<void> {
-    this.#closing ??= closeInOrder(this.#parts.closers)
-    return this.#closing
-  }
-
-  /** Calls `close`, for `await using`. */
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close()
   }
 }
 

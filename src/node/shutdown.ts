@@ -51,6 +51,9 @@ export interface ShutdownResult {
   readonly archiveError?: string
 }
 
+/** Closes the store, and resolves to the final state of its archive. */
+type Close = () => Promise<ArchiveStatus | undefined>
+
 const defaultTimeoutMs = 20_000
 const pollMs = 10
 /** A loop of calls never leaves the client idle, so calls outside any known work get only this long. */
@@ -61,14 +64,11 @@ const abortGraceMs = 250
 /** @internal */
 export class Shutdown {
   readonly #client: KvClient
-  readonly #close: () => Promise<ArchiveStatus | undefined>
   #server: ShutdownOptions['server']
   #running: Promise<ShutdownResult> | undefined
 
-  /** `close` resolves to the final state of the archive. */
-  constructor(client: KvClient, close: () => Promise<ArchiveStatus | undefined>) {
+  constructor(client: KvClient) {
     this.#client = client
-    this.#close = close
   }
 
   throwIfStarted(): void {
@@ -76,7 +76,7 @@ export class Shutdown {
   }
 
   /** Later calls share the first one's result. */
-  run(rawOptions?: ShutdownOptions): Promise<ShutdownResult> {
+  run(rawOptions: ShutdownOptions | undefined, close: Close): Promise<ShutdownResult> {
     if (typeof Object(rawOptions).listen === 'function')
       throw new InvalidArgumentError('Expected options, as in shutdown({ server })')
     const options = takeOptions(nodeShapes.shutdown, rawOptions)
@@ -84,14 +84,14 @@ export class Shutdown {
     if (this.#running !== undefined && (options.server ?? this.#server) !== this.#server)
       throw new InvalidArgumentError('The shutdown has begun without this `server`: close other servers before it')
     this.#server ??= options.server
-    this.#running ??= this.#finishAndClose(options)
+    this.#running ??= this.#finishAndClose(options, close)
     return this.#running
   }
 
-  async #finishAndClose(options: ShutdownOptions): Promise<ShutdownResult> {
+  async #finishAndClose(options: ShutdownOptions, close: Close): Promise<ShutdownResult> {
     let archiveError: string | undefined
     const result = await this.#finishWork(options).finally(async () => {
-      archiveError = (await this.#close())?.closeError
+      archiveError = (await close())?.closeError
     })
     return archiveError === undefined ? result : { ...result, finished: false, archiveError }
   }

@@ -1,5 +1,5 @@
 /**
- * Describes in words what follows from a node's status. There are three levels of findings:
+ * Describes in words what follows from the status of a node or a local store. There are three levels of findings:
  *
  * 1. A reason for not being ready: the node cannot serve, or its groups cannot count on it.
  * 2. A problem: something needs repair. Every reason for not being ready is also a problem.
@@ -16,9 +16,11 @@ import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, storageWarnings } from './corruption.js'
 import { spaceProblems, spaceWarnings } from './disk-space.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
+import type { LocalStatus } from './store-status.js'
 
 /** A status before its findings are added. */
 export type NodeFacts = Omit<NodeStatus, 'problems' | 'warnings'>
+type LocalFacts = Omit<LocalStatus, 'problems' | 'warnings'>
 
 export interface Findings {
   readonly problems: readonly string[]
@@ -182,4 +184,18 @@ function missingReplicas({ groups }: NodeFacts, eligibleNodes: number): string[]
       `group ${group} has ${live - lagging.length} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`,
     ]
   })
+}
+
+/** Returns the reasons why a local store's process should be restarted, and why the store cannot serve. */
+export function localProbes({ failure, isClosed }: LocalFacts): Record<'notLive' | 'notReady', string[]> {
+  const notLive = failure === null ? [] : [`the store has stopped serving: ${messageOf(failure)}`]
+  return { notLive, notReady: [...notLive, ...(isClosed ? ['the store is closed'] : [])] }
+}
+
+export function localFindings(facts: LocalFacts): Findings {
+  const { archive, diskSpace } = facts
+  const problems = [...localProbes(facts).notReady, ...archiveProblems(archive)]
+  const warnings = archiveWarnings(archive)
+  ;(diskSpace?.state === 'full' ? problems : warnings).push(...spaceWarnings(facts))
+  return { problems, warnings }
 }

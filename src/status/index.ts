@@ -39,4 +39,5 @@ export type {
 } from './node-status.js'
 export type { Notice } from './notices.js'
 export type { StatusSource, StatusStore } from './reports.js'
+export type { LocalStatus, StoreStatus } from './store-status.js'
 export type { ZoneEntry } from './zones.js'

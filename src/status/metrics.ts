@@ -1,8 +1,10 @@
-/** Formats the metrics that follow from a node's status. usage-metrics.ts has those that need measurements. */
+/** Formats the metrics that follow from a store's status. usage-metrics.ts has those that need a node's measurements. */
+import { protocol } from '../base/protocol.js'
 import { checkOutcomes } from '../cluster/check/verdict.js'
-import { notLiveReasons, notReadyReasons } from './findings.js'
+import { localProbes, notLiveReasons, notReadyReasons } from './findings.js'
 import type { NodeStatus } from './node-status.js'
 import { family, type Sample, single } from './prometheus.js'
+import type { LocalStatus, Measurements } from './store-status.js'
 
 export function toMetrics(status: NodeStatus): string {
   const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
@@ -92,8 +94,26 @@ export function toMetrics(status: NodeStatus): string {
   ].join('')
 }
 
+export function localMetrics(status: LocalStatus & Measurements): string {
+  const { notLive, notReady } = localProbes(status)
+  const { release, problems, warnings, archive, disk, jobs } = status
+  return [
+    family('build_info', [[{ release, protocol: protocol.latest }, 1]]),
+    family('node_live', single(Number(notLive.length === 0))),
+    family('node_ready', single(Number(notReady.length === 0))),
+    family('node_failed', single(notLive.length)),
+    family('node_problems', single(problems.length)),
+    family('node_warnings', single(warnings.length)),
+    family('archive_age_seconds', single(archive && archive.ageMs / 1000)),
+    family('jobs_running', single(jobs.length)),
+    family('disk_free_bytes', single(disk?.freeBytes)),
+    family('disk_size_bytes', single(disk?.totalBytes)),
+    ...spaceFamilies(status),
+  ].join('')
+}
+
 /** A client has no samples of these. */
-export function spaceFamilies({ diskSpace, fullGroups }: Pick<NodeStatus, 'diskSpace' | 'fullGroups'>): string[] {
+function spaceFamilies({ diskSpace, fullGroups }: Pick<NodeStatus, 'diskSpace' | 'fullGroups'>): string[] {
   return [
     family('disk_reserve_bytes', single(diskSpace?.reserveBytes)),
     family('disk_space_low', single(diskSpace && Number(diskSpace.state !== 'ok'))),

@@ -6,14 +6,18 @@ import type { LockInspection } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { formatBytes, formatDuration, formatNumber, html, type Markup, section } from './html.js'
 import type { IndexBuildReport } from './index-builds.js'
-import type { LocalStatus } from './monitor.js'
 import { jobStates, type QueueReport } from './queues.js'
+import type { Measurements, StoreStatus } from './store-status.js'
+
+/** What the page shows of a node or a local store. */
+type StoreEntry = Pick<StoreStatus, 'id' | 'failure' | 'isClosed' | 'jobs' | 'archive' | 'diskSpace'> &
+  Pick<Measurements, 'disk'>
 
 export interface PageContent extends ClusterStatus, Partial<QueueReport>, Partial<IndexBuildReport> {
   /** The node that served the request. */
   readonly nodeId: string
   /** Present for a local store, which has no nodes or groups. */
-  readonly local?: LocalStatus
+  readonly local?: StoreEntry
   readonly locks: readonly LockInspection[]
   /** How many locks were omitted from `locks`. */
   readonly moreLocks: number
@@ -90,7 +94,7 @@ function indexTable({ indexes = [], moreIndexes = 0 }: PageContent): Markup {
   return section('Indexes', rows, ['view', 'index', 'state'], note)
 }
 
-function jobTable(stores: readonly LocalStatus[]): Markup {
+function jobTable(stores: readonly StoreEntry[]): Markup {
   const rows = stores.flatMap(({ id, jobs = [] }) =>
     jobs.map(
       ({ job, phase, done, total }) =>
@@ -109,7 +113,7 @@ function archiveTable({ archive }: PageContent): Markup {
   return section('Archive', [row], ['destination', 'last restore point', 'encrypted', 'written by'])
 }
 
-function diskTable(stores: readonly LocalStatus[]): Markup {
+function diskTable(stores: readonly StoreEntry[]): Markup {
   const rows = stores.map(({ id, disk, diskSpace }) => {
     const { state = '?', reserveBytes } = diskSpace ?? {}
     const sizes = [disk?.freeBytes, disk?.totalBytes, reserveBytes].map((bytes) => html`<td>${formatBytes(bytes)}</td>`)

@@ -5,14 +5,13 @@ import { workOf } from '../base/store-work.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
-import { notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
+import { localProbes, notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
 import { IndexBuildFinder } from './index-builds.js'
-import { asClusterStatus, localFindings, localMetrics } from './local-status.js'
-import { toMetrics } from './metrics.js'
-import type { LocalMonitor, Monitor } from './monitor.js'
+import { localMetrics, toMetrics } from './metrics.js'
 import type { NodeStatus } from './node-status.js'
 import type { PageContent } from './page-application.js'
 import { failedReport, QueueCounter } from './queues.js'
+import type { Measurements, Monitor, StoreStatus } from './store-status.js'
 import { backupMetrics, callerMetrics, memberMetrics, queueMetrics } from './usage-metrics.js'
 
 /** The part of a node that the handler needs. */
@@ -21,7 +20,7 @@ export interface StatusSource {
   readonly id: string
   /** The locks that the status page lists. */
   readonly locks: Pick<Locks, 'list'>
-  /** Returns the node's own status. See `Node.status`. */
+  /** Returns the node's own status. See `Quorate.status`. */
   status(): NodeStatus
   /** Collects the status of all nodes. See `Node.clusterStatus`. */
   clusterStatus(options?: WaitOptions): Promise<ClusterStatus>
@@ -31,50 +30,62 @@ export interface StatusSource {
 
 /** The result of `open` or `openLocal`. */
 export interface StatusStore extends Pick<StatusSource, 'locks'> {
-  /** See `Node.ready`. */
+  /** Returns the store's own status. See `Quorate.status`. */
+  status(): StoreStatus
+  /** See `Quorate.ready`. */
   ready(options?: WaitOptions): Promise<void>
   /** @internal */
-  readonly localMonitor?: LocalMonitor
+  readonly monitor?: Monitor
 }
 
 const timeoutMs = 2000
 const maxShownLocks = 100
 
 export class Reports {
-  readonly #node: StatusSource
-  /** If it is set, `#node` has only locks. */
-  readonly #local: LocalMonitor | undefined
+  readonly #source: StatusSource | StatusStore
   readonly #queues: QueueCounter | undefined
   readonly #indexes: IndexBuildFinder | undefined
   #pending: Promise<PageContent> | null = null
 
   /** Throws InvalidArgumentError. */
   constructor(source: StatusSource | StatusStore) {
-    this.#node = source as StatusSource
-    this.#local = (source as StatusStore | undefined)?.localMonitor
-    if (typeof (this.#local ?? this.#node)?.status !== 'function')
+    if (typeof source?.status !== 'function')
       throw new InvalidArgumentError(
         `Expected \`node\` to be a node or a local store that has been awaited, got ${describe(source)}`,
       )
-    const kv = this.#kv
+    this.#source = source
+    const kv = source.monitor?.kv
     this.#queues = kv && new QueueCounter(kv)
     this.#indexes = kv && new IndexBuildFinder(kv)
   }
 
-  get #kv() {
-    return (this.#local ?? this.#node.monitor)?.kv
+  async #status(): Promise<StoreStatus & Measurements> {
+    return this.#source.monitor?.status() ?? this.#source.status()
   }
 
   async findings(): Promise<Record<'notLive' | 'notReady' | 'problems' | 'warnings', readonly string[]>> {
-    const findings = this.#local ? localFindings(this.#local.status()) : await findingsOfNode(this.#node)
-    if (this.#kv && workOf(this.#kv).isShuttingDown) findings.notReady.push('shutting down')
-    return findings
+    const status = await this.#status()
+    const findings =
+      status.role === 'local'
+        ? { ...localProbes(status), warnings: status.warnings }
+        : { notLive: notLiveReasons(status), notReady: notReadyReasons(status), warnings: ownWarnings(status) }
+    const kv = this.#source.monitor?.kv
+    if (kv && workOf(kv).isShuttingDown) findings.notReady.push('shutting down')
+    return { ...findings, problems: status.problems }
   }
 
   async metrics(): Promise<string> {
-    const local = this.#local
-    if (local === undefined) return metricsOf(this.#node, this.#queues)
-    return localMetrics(local.status()) + callerMetrics(local) + queueMetrics(await this.#queues!.read())
+    const status = await this.#status()
+    const ofStatus = status.role === 'local' ? localMetrics(status) : toMetrics(status)
+    const [{ monitor }, queues] = [this.#source, this.#queues]
+    if (monitor === undefined || queues === undefined) return ofStatus
+    if (status.role === 'local') return ofStatus + callerMetrics(monitor) + queueMetrics(await queues.read())
+    // A count that is bound to time out would only delay the scrape.
+    const [notReady] = notReadyReasons(status)
+    const counting = notReady === undefined ? queues.read() : failedReport(notReady)
+    const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs?.()])
+    const ofNode = ofStatus + memberMetrics(status.metrics) + callerMetrics(monitor)
+    return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
   }
 
   /** Concurrent callers share one query. */
@@ -86,23 +97,20 @@ export class Reports {
   }
 
   async #readContent(): Promise<PageContent> {
-    const node = this.#node
-    const local = this.#local?.status()
+    const source = this.#source
     let locksFailure: string | null = null
-    const [status, locks, report, builds, lastBackupAtMs = null] = await Promise.all([
-      local ? asClusterStatus(local) : node.clusterStatus({ timeoutMs }),
-      node.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
+    const [overview, locks, report, builds, lastBackupAtMs = null] = await Promise.all([
+      this.#readOverview(),
+      source.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
         locksFailure = messageOf(error)
         return []
       }),
       this.#queues?.read(),
       this.#indexes?.read(),
-      node.monitor?.lastBackupAtMs(),
+      source.monitor?.lastBackupAtMs?.(),
     ])
     return {
-      nodeId: local ? 'local' : node.id,
-      ...status,
-      ...(local && { local }),
+      ...overview,
       locks: locks.slice(0, maxShownLocks),
       moreLocks: Math.max(locks.length - maxShownLocks, 0),
       locksFailure,
@@ -111,22 +119,36 @@ export class Reports {
       lastBackupAtMs,
     }
   }
+
+  async #readOverview(): Promise<Overview> {
+    const source = this.#source
+    if ('clusterStatus' in source) return { nodeId: source.id, ...(await source.clusterStatus({ timeoutMs })) }
+    return localOverview(await this.#status())
+  }
 }
 
-async function findingsOfNode(node: StatusSource) {
-  const status = await (node.monitor?.status() ?? node.status())
-  const { problems } = status
-  return { notLive: notLiveReasons(status), notReady: notReadyReasons(status), problems, warnings: ownWarnings(status) }
-}
+type Overview = ClusterStatus & Pick<PageContent, 'nodeId' | 'local'>
 
-async function metricsOf(node: StatusSource, queues: QueueCounter | undefined): Promise<string> {
-  const { monitor } = node
-  if (monitor === undefined || queues === undefined) return toMetrics(node.status())
-  const status = await monitor.status()
-  // A count that is bound to time out would only delay the scrape.
-  const [notReady] = notReadyReasons(status)
-  const counting = notReady === undefined ? queues.read() : failedReport(notReady)
-  const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs()])
-  const ofNode = toMetrics(status) + memberMetrics(status.metrics) + callerMetrics(monitor)
-  return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
+/** The page shows a local store as a cluster without nodes or groups. */
+function localOverview(status: StoreStatus & Measurements): Overview {
+  const { id, failure, isClosed, jobs, disk, archive, diskSpace, problems, warnings = [] } = status
+  return {
+    nodeId: 'local',
+    clusterId: id,
+    nodes: [],
+    groups: [],
+    moves: [],
+    problems,
+    warnings,
+    ...(archive && { archive }),
+    local: {
+      id,
+      failure,
+      ...(isClosed && { isClosed }),
+      jobs,
+      disk,
+      ...(archive && { archive }),
+      ...(diskSpace && { diskSpace }),
+    },
+  }
 }

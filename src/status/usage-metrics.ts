@@ -5,9 +5,9 @@
  * Invariant: no label holds a key, a lock's name or an error message, so the number of series does not grow with use.
  */
 import type { GroupMetrics, MemberMetrics } from './member-metrics.js'
-import type { Monitor } from './monitor.js'
 import { family, histogram, type Sample, single } from './prometheus.js'
 import { jobStates, type QueueReport } from './queues.js'
+import type { Monitor } from './store-status.js'
 
 export function callerMetrics({ operations, locks }: Pick<Monitor, 'operations' | 'locks'>): string {
   const kinds = Object.entries(operations.kinds)

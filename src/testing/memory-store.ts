@@ -95,14 +95,14 @@ export class MemoryStore {
     this.#jobs = new MemoryJobs(this.kv, { jobs, workers }, jobHandlers)
   }
 
-  /** Returns the lock with this name. See `Node.lock`. */
+  /** Returns the lock with this name. See `Quorate.lock`. */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
   }
 
   /**
    * Runs a MapReduce job as a local store does: in real time, and in child processes unless its `engine` is `'inline'`.
-   * See `Node.mapReduce`.
+   * See `Quorate.mapReduce`.
    *
    * @example
    * await using store = await openMemory()
@@ -117,12 +117,15 @@ export class MemoryStore {
     return keptAlive(this.#jobs.runner.run(options))
   }
 
-  /** Returns a handle for a job of this connection, or for one with an `id` that any connection has started. See `Node.job`. */
+  /**
+   * Returns a handle for a job of this connection, or for one with an `id` that any connection has started. See
+   * `Quorate.job`.
+   */
   job(jobId: string): JobHandle {
     return keptAlive(this.#jobs.runner.job(jobId))
   }
 
-  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Node.jobs`. */
+  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Quorate.jobs`. */
   async jobs(options?: WaitOptions): Promise<JobSummary[]> {
     return this.#jobs.runner.jobs(options)
   }

@@ -69,7 +69,7 @@ describe('the commands for a cluster', () => {
       'ready',
       'ready',
     ])
-    expect(await node.monitor.lastBackupAtMs(), 'an export is no backup').to.equal(undefined)
+    expect(await node.monitor.lastBackupAtMs!(), 'an export is no backup').to.equal(undefined)
     await worker.close({ timeoutMs: 0 })
     await node.kv.clear({ prefix: 'queues/' })
   })

@@ -4,10 +4,11 @@ import { detached } from '../../base/detached.js'
 import { onDemand } from '../../base/on-demand.js'
 import { checkSurplus, noOptions, takeOptions } from '../../base/options/options.js'
 import { absoluteSetting, withAbsoluteArchive } from '../absolute-paths.js'
+import type { Quorate } from '../facade.js'
 import { openWithin } from '../lifecycle.js'
 import { nodeShapes } from '../option-shapes.js'
 import { recordServers } from '../server-traffic.js'
-import type { OpenOptions, Quorate } from './types.js'
+import type { OpenOptions } from './types.js'
 
 // A shutdown must know the requests that began before the store had opened.
 recordServers()

@@ -1,8 +1,7 @@
-/** The options and the result of `open`. */
+/** The options of `open`. */
 
 import type { TransportFactory } from '../../transport/module.js'
 import type { Address, Transport } from '../../transport/transport.js'
-import type { Node } from '../node.js'
 import type { DataOptions, MemberOptions, OpeningOptions } from '../options.js'
 
 /** What `open` and the commands pass to the function that creates a transport. A client gets neither address. */
@@ -33,15 +32,4 @@ export interface OpenOptions
    * empty. Only `QUORATE_LEVELDB` belongs to the process. Default: `process.env`.
    */
   readonly env?: Readonly<Record<string, string | undefined>> | undefined
-}
-
-/**
- * What `open` returns: the part that a `Node` and a `LocalStore` have in common. For administration, narrow it with
- * `instanceof Node`.
- */
-export interface Quorate
-  extends AsyncDisposable,
-    Pick<Node, 'kv' | 'locks' | 'lock' | 'mapReduce' | 'job' | 'jobs' | 'ready' | 'shutdown' | 'close'> {
-  /** Adds a listener for the failure of the store, or of one replica of a member. */
-  on(event: 'failure', listener: (cause: unknown) => void): unknown
 }

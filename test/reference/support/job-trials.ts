@@ -102,7 +102,7 @@ const stageSamples = {
 }
 
 export const jobTrials: Trials = {
-  'node.mapReduce': {
+  'store.mapReduce': {
     samples: () => ({
       ...stageSamples,
       ...each('splitBytes maxAttempts skipBadRecords', 1000),
@@ -162,7 +162,7 @@ export const jobTrials: Trials = {
     run: (options, f) =>
       runJob(f.store, { output: toKv(f.store.kv.view(`${newName()}/`), { mode: 'replace', ...options }) }),
   },
-  'node.jobs': listed('store.jobs'),
+  'store.jobs': listed('store.jobs'),
   fromJob: {
     samples: () => ({ ...stageSamples, params: [{}] }),
     run: (options, f) => runJob(f.store, { job: 'aggregate', input: fromJob({ ...wordCount, ...options }) }),
