@@ -18,10 +18,9 @@ function describeGroup(entry: GroupEntry): string[] {
 }
 
 async function describeStatus(status: ClusterStatus): Promise<string> {
-  const { describeNode } = await import('../status/cluster-status.js')
+  const { describeNode, describeReleases } = await import('../status/cluster-status.js')
   const { describeArchive } = await import('../status/archive.js')
   const { describeChecks } = await import('../status/corruption.js')
-  const { describeReleases } = await import('../status/releases.js')
   const { clusterId, protocolVersion, nodes, groups, moves, checks, problems, warnings = [] } = status
   const verdict = warnings.length === 0 ? 'the cluster is healthy' : 'the cluster is serving, with the warnings above'
   return [

@@ -34,12 +34,11 @@ import { Router } from '../shard/router.js'
 import { Notices, publishTo } from '../status/notices.js'
 import type { LocalStatus } from '../status/store-status.js'
 import { archivedLocalStore } from './archiving.js'
-import { closeJobs } from './close-jobs.js'
 import type { FacadeParts } from './facade.js'
 import { keepAlive } from './lifecycle.js'
 import { LocalHealth } from './local-health.js'
 import type { LocalOptions } from './options.js'
-import { closeLocks, Shutdown } from './shutdown.js'
+import { closeJobs, closeLocks, Shutdown } from './shutdown.js'
 import { createKvClient, taskSettings } from './wiring.js'
 
 /** The assembled components that a `LocalStore` delegates to. */

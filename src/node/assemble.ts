@@ -19,12 +19,11 @@ import { statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
 import { publishTo } from '../status/notices.js'
 import { encryptionOf } from './archiving.js'
-import { closeJobs } from './close-jobs.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
 import type { CommonOptions, DataOptions } from './options.js'
-import { closeLocks, Shutdown } from './shutdown.js'
+import { closeJobs, closeLocks, Shutdown } from './shutdown.js'
 import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */

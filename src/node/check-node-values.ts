@@ -7,10 +7,9 @@ import { checkEntryOptions, checkListed, isAlone, mayCreateCluster } from '../cl
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { checkAddress, checkZone } from '../shard/map/map-checks.js'
-import { checkCommon, checkDirectoryOptions, checkTasks, isNew } from './check-values.js'
+import { checkCommon, checkDirectoryOptions, checkPermissionModel, checkTasks, isNew } from './check-values.js'
 import { checkInitialized } from './first-start.js'
 import type { MemberOptions, NodeOptions } from './options.js'
-import { checkPermissionModel } from './permission-model.js'
 
 const minDeadAfterMs = 1000
 

@@ -5,11 +5,10 @@
  * opened or a cluster is bootstrapped. That includes NaN, which `Number` returns for an unset environment variable, and
  * which would disable a limit.
  */
-
-import { readdirSync } from 'node:fs'
+import { fsyncSync, readdirSync } from 'node:fs'
 import { checkArchiveOptions } from '../backup/archive/settings.js'
 import { checkRestoreFrom } from '../backup/restore-from.js'
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { checkTimeout } from '../base/options/options.js'
 import { checkJobStorage } from '../base/urls.js'
@@ -99,5 +98,23 @@ function stateOf(directory: string | URL): string {
     return readdirSync(directory).length === 0 ? 'empty' : 'used'
   } catch (error) {
     return `${(error as NodeJS.ErrnoException).code}`
+  }
+}
+
+const unusedDescriptor = 2 ** 31 - 1
+
+/**
+ * Throws QuorateError `OPEN_FAILED` if the permission model of Node.js disables `fsync`, without which no data directory
+ * may open. It tries the call, because `--permission-audit` only reports it.
+ */
+export function checkPermissionModel({ openDatabase }: { openDatabase?: unknown }): void {
+  if (process.permission === undefined || openDatabase !== undefined) return
+  try {
+    fsyncSync(unusedDescriptor)
+  } catch (cause) {
+    if ((cause as NodeJS.ErrnoException).code !== 'ERR_ACCESS_DENIED') return
+    const message =
+      'A data directory cannot be opened under the permission model of Node.js, which disables fsync. Start Node.js without --permission, or make this process a client'
+    throw new QuorateError('OPEN_FAILED', message, false, { cause })
   }
 }

@@ -30,10 +30,9 @@ import type { LocalStatus } from '../status/store-status.js'
 import { guardStoredViews } from '../view/indexes/stored-indexes.js'
 import { checkEmptyStart, checkRestoreOfOwnArchive, prepareArchiver } from './archiving.js'
 import { assembleLocal, countDowntime, type LocalParts, openLocalEngine } from './assemble-local.js'
-import { checkLocalValues } from './check-values.js'
+import { checkLocalValues, checkPermissionModel } from './check-values.js'
 import { Facade } from './facade.js'
 import type { LocalOptions } from './options.js'
-import { checkPermissionModel } from './permission-model.js'
 import { whenFree } from './when-free.js'
 
 /** The events of a `LocalStore`. */

@@ -1,5 +1,6 @@
 /**
- * Shutdown lets the application's work finish before a node or a local store closes.
+ * Shutdown lets the application's work finish before a node or a local store closes. The functions at the end close
+ * the locks and the jobs, which may still be running that work.
  *
  * Invariants:
  * 1. Locks are granted until the work that was running at the start has ended, because that work may need them. Nothing
@@ -8,17 +9,21 @@
  * 3. No work is awaited beyond the deadline, and the store is closed whatever happens.
  */
 
+import { utimes } from 'node:fs/promises'
 import type { Server } from 'node:http'
 import type { Http2SecureServer, Http2Server } from 'node:http2'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
+import { unlessStalled } from '../base/disk-wait.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
+import { syncPath } from '../base/files.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
 import { type Runtime, runtimeOf, systemRuntime } from '../base/runtime.js'
 import { closingSignals, linkSignals } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
+import type { JobRunner } from '../mapreduce/runner.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { ServerDrain } from './close-server.js'
 import { nodeShapes } from './option-shapes.js'
@@ -173,4 +178,21 @@ export async function closeLocks(locks: Locks, client: KvClient): Promise<void> 
     await waitFor(work, runtime, () => work.functions.size === 0 || runtime.nowMs() >= untilMs)
   }
   await locks.close()
+}
+
+/**
+ * @internal Closes the job runner of a store, whose temporary files may be on a disk that hangs. Jobs may take long to
+ * end for other reasons, so this waits for as long as `directory` accepts a write. It rejects with `DISK_STALLED`
+ * otherwise.
+ */
+export function closeJobs(runner: JobRunner, runtime: Runtime, directory: string): Promise<void> {
+  // A real disk cannot be judged by a simulated clock.
+  if (runtime !== systemRuntime) return runner.close()
+  const checkProgress = async () => {
+    const nowSeconds = runtime.wallClockMs() / 1000
+    await utimes(directory, nowSeconds, nowSeconds)
+    await syncPath(directory)
+    return true
+  }
+  return unlessStalled(runner.close(), { runtime, location: directory, checkProgress })
 }

@@ -6,9 +6,9 @@
  * 2. A node that refuses the caller for lack of permission is never reported as unresponsive.
  * 3. Whatever the cluster map shows is taken from the map, because it is known also of nodes that do not respond.
  */
-
 import type { ArchiveStatus } from '../base/archive-types.js'
 import { messageOf, RefusedError } from '../base/errors.js'
+import { getOrCreate } from '../base/get-or-create.js'
 import type { NodeId } from '../base/node-id.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { CheckStatus } from '../cluster/check/report.js'
@@ -22,7 +22,6 @@ import { archiveProblems, archiveWarnings, mergeArchives, standbyWarnings } from
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
-import { spaceWarnings } from './disk-space.js'
 import {
   copyWarnings,
   describeDrain,
@@ -31,6 +30,7 @@ import {
   type Findings,
   replicationOf,
   shortageOf,
+  spaceWarnings,
 } from './findings.js'
 import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
 import { votersByGroup, type ZoneEntry, zonesOf, zoneWarnings } from './zones.js'
@@ -357,4 +357,13 @@ export function movesOf({ moved = [] }: ClusterMap): MoveEntry[] {
     moves.set(`${from} ${to}`, { from, to, shards: shards + 1 })
   }
   return [...moves.values()]
+}
+
+/** Returns a line for each release, with the nodes that run it. */
+export function describeReleases(
+  nodes: readonly { readonly id: string; readonly status: Pick<NodeStatus, 'release'> | null }[],
+): string[] {
+  const idsByRelease = new Map<string, string[]>()
+  for (const { id, status } of nodes) getOrCreate(idsByRelease, status?.release ?? 'unknown', () => []).push(id)
+  return [...idsByRelease].map(([release, ids]) => `release ${release}: ${ids.join(', ')}`)
 }

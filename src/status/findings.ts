@@ -5,16 +5,15 @@
  * 2. A problem: something needs repair. Every reason for not being ready is also a problem.
  * 3. A warning: something is intended or still works, but an operator should know about it.
  */
-
 import { messageOf } from '../base/errors.js'
 import { nameGroups } from '../cluster/peer-status.js'
 import type { DiskFault } from '../engine/disk-watch.js'
+import { describeSpace } from '../engine/space/space-monitor.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { archiveProblems, archiveWarnings, standbyWarnings } from './archive.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, storageWarnings } from './corruption.js'
-import { spaceProblems, spaceWarnings } from './disk-space.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
 import type { LocalStatus } from './store-status.js'
 
@@ -198,4 +197,15 @@ export function localFindings(facts: LocalFacts): Findings {
   const warnings = archiveWarnings(archive)
   ;(diskSpace?.state === 'full' ? problems : warnings).push(...spaceWarnings(facts))
   return { problems, warnings }
+}
+
+/** Disk space is a problem only once writes are refused, and never affects readiness. */
+export function spaceWarnings({ diskSpace }: Pick<NodeStatus, 'diskSpace'>): string[] {
+  return diskSpace === undefined || diskSpace.state === 'ok' ? [] : [describeSpace(diskSpace)]
+}
+
+export function spaceProblems({ fullGroups = [] }: Pick<NodeStatus, 'fullGroups'>): string[] {
+  if (fullGroups.length === 0) return []
+  const subject = fullGroups.length === 1 ? `group ${fullGroups[0]} refuses` : `groups ${fullGroups.join(', ')} refuse`
+  return [`${subject} writes that add data, because too few members have disk space; reads and deletes still work`]
 }

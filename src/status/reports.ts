@@ -7,12 +7,11 @@ import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { localProbes, notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
 import { IndexBuildFinder } from './index-builds.js'
-import { localMetrics, toMetrics } from './metrics.js'
+import { backupMetrics, callerMetrics, localMetrics, memberMetrics, queueMetrics, toMetrics } from './metrics.js'
 import type { NodeStatus } from './node-status.js'
 import type { PageContent } from './page-application.js'
 import { failedReport, QueueCounter } from './queues.js'
 import type { Measurements, Monitor, StoreStatus } from './store-status.js'
-import { backupMetrics, callerMetrics, memberMetrics, queueMetrics } from './usage-metrics.js'
 
 /** The part of a node that the handler needs. */
 export interface StatusSource {
