@@ -7,7 +7,8 @@
  *    serves all groups, and completions cannot be reordered.
  * 2. A `sendAfterPersist` message is sent only when all of its group's persist work that was drained with it or before
  *    it is durable.
- * 3. A failed write is final: every replica stops, nothing more is acknowledged, and nothing is retried.
+ * 3. A failed write is final: every replica stops, nothing more is acknowledged, and nothing is retried. So is an
+ *    invariant that the log finds violated, because all groups share its frames and files.
  * 4. A cycle spends no time on groups that have no work in it.
  * 5. Work for which the disk has no space waits (log-gate.ts). To the cores, that is a write that takes long.
  */
@@ -17,7 +18,7 @@ import { Histogram } from '../base/histogram.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
-import { explainViolation, InvariantError } from '../raft/invariant.js'
+import { explainViolation, InvariantError, invariant } from '../raft/invariant.js'
 import type { AppendRequest, Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { LargeWrites } from './large-writes.js'
@@ -112,6 +113,7 @@ export class Host implements ReplicaHost {
   }
 
   add(replica: Replica): void {
+    invariant(!this.#hosted.has(replica.group), 'A group must have only one replica on a node')
     this.#hosted.set(replica.group, {
       replica,
       waiting: [],
@@ -364,7 +366,11 @@ export class Host implements ReplicaHost {
         if (this.isSpaceLow) replica.flushSoon()
         this.considerCompaction(replica)
       }
-      this.#options.log.tidy(this.#activity.isQuietAfterSecond(this.isSpaceLow))
+      try {
+        this.#options.log.tidy(this.#activity.isQuietAfterSecond(this.isSpaceLow))
+      } catch (error) {
+        return this.#failLog(error)
+      }
       this.#scheduleTrim()
     })
   }
@@ -410,13 +416,24 @@ export class Host implements ReplicaHost {
         },
         (error: unknown) => {
           this.#writing = null
-          this.#failed = true
-          this.#stopped = true
-          this.#alarm.stop()
-          for (const replica of this.replicas) replica.stop()
-          if (!this.#space?.isAbandoned(error)) this.#options.onFailure(storageFailure('The log', error), null)
+          this.#failLog(error)
         },
       )
+  }
+
+  /** Stops all replicas permanently and reports the error. */
+  #failLog(error: unknown): void {
+    this.#failed = true
+    this.#stopped = true
+    this.#alarm.stop()
+    const isViolation = error instanceof InvariantError
+    for (const replica of this.replicas) {
+      if (isViolation) replica.discardChanges()
+      replica.stop()
+    }
+    if (this.#space?.isAbandoned(error)) return
+    const failure = isViolation ? explainViolation(error, "This node's Raft log") : storageFailure('The log', error)
+    this.#options.onFailure(failure, null)
   }
 
   /**
@@ -451,6 +468,7 @@ export class Host implements ReplicaHost {
 
   #release(replica: Replica, messages: readonly MessageAfterPersist[]): void {
     for (const message of messages) {
+      replica.assertSendable(message)
       if (message.to === replica.member) {
         replica.core.step({ type: 'message', message })
         this.wake(replica)

@@ -10,6 +10,7 @@
 import { IdMap } from '../base/id-map.js'
 import type { CommandResult } from '../protocol/entries/command.js'
 import type { Refusal } from '../protocol/messages/kv-protocol.js'
+import { invariant } from '../raft/invariant.js'
 import type { Consensus, Output, RejectReason } from '../raft/types.js'
 import type { ReadReply, WriteReply } from './served-replica.js'
 
@@ -75,6 +76,7 @@ export class PendingRequests {
   /** Processes the responses in the core's output. */
   settle(output: Output, appliedIndex: number): void {
     for (const { id, index, term } of output.accepted) {
+      invariant(index > (this.#logWrites.at(-1)?.index ?? 0), 'Proposals must enter the log in index order')
       this.#logWrites.push({ index, term, reply: this.#proposals.take(id)! })
     }
     for (const { id, index } of output.reads) {
@@ -123,7 +125,9 @@ export class PendingRequests {
   /** Replies to the proposal at `index`, if there is one, after that entry has been applied. */
   resolveWrite(index: number, term: number, results: readonly CommandResult[]): void {
     const waiting = this.#logWrites[this.#logWritesAt]
-    if (waiting === undefined || waiting.index !== index) return
+    if (waiting === undefined || waiting.index > index) return
+    // The proposal would never get its reply, and would block those of all later ones.
+    invariant(waiting.index === index, 'A proposal must get its reply when its entry is applied')
     this.#logWritesAt++
     if (waiting.term === term) waiting.reply(results, null)
     else waiting.reply(null, 'lost')

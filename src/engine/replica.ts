@@ -17,7 +17,7 @@ import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import { type CommandResult, metaGroup } from '../protocol/entries/command.js'
 import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../protocol/entries/history-entries.js'
-import { ContradictionError, InvariantError } from '../raft/invariant.js'
+import { ContradictionError, InvariantError, invariant } from '../raft/invariant.js'
 import { membersOf, quorumValue, votersOf } from '../raft/quorum.js'
 import {
   type Assent,
@@ -28,6 +28,7 @@ import {
   type Input,
   type InstallRequest,
   type LeadershipEvidence,
+  type MessageAfterPersist,
   type Output,
   type PersistWork,
 } from '../raft/types.js'
@@ -457,6 +458,24 @@ export class Replica implements TimedReplica {
     if (reset !== null) this.#store.assertFlushed(reset.index, 'Resetting the log to a Raft snapshot')
   }
 
+  /** Throws InvariantError unless the term, vote or entries that a message promises are durable in this node's log. */
+  assertSendable(message: MessageAfterPersist): void {
+    // It may repeat the term that its receiver is only considering.
+    if (message.type === 'pre-vote-reply') return
+    const { core } = this
+    const { hardState, lastIndex } = this.#options.log.durable(this.group)
+    invariant(message.term <= hardState.term, 'A term must be durable before a message carries it')
+    // A later term has released this replica from the rest.
+    if (message.term < core.term) return
+    if (message.type === 'vote-request' || (message.type === 'vote-reply' && message.granted)) {
+      const candidate = message.type === 'vote-request' ? this.member : message.to
+      invariant(hardState.vote === candidate, 'A vote must be durable before it is sent')
+    } else if (message.type === 'append-reply' && message.matchIndex > lastIndex) {
+      const isReplacedByRaftSnapshot = message.matchIndex < core.firstIndex || message.matchIndex > core.lastIndex
+      invariant(!message.accepted || isReplacedByRaftSnapshot, 'Entries must be durable before they are acknowledged')
+    }
+  }
+
   /** Has the log compacted up to an applied index, because entries up to it were found corrupt. */
   discardLogUpTo(index: number): void {
     this.#compaction.discardUpTo(index)
@@ -531,7 +550,11 @@ export class Replica implements TimedReplica {
   async readCommitted(first: number, last: number, maxBytes: number): Promise<readonly Entry[]> {
     const entries = this.core.entries(first, last, maxBytes)
     if (entries.length > 0) return entries
-    const stored = await this.#options.log.read(this.group, first, last, maxBytes)
+    const stored = await this.#options.log.read(this.group, first, last, maxBytes).catch((error: unknown) => {
+      // The caller would fail only its own backup or digest.
+      if (error instanceof InvariantError) this.#options.host.fail(this, error)
+      throw error
+    })
     // A stored entry may have been replaced by one that is so far only in memory.
     const replacedAt = stored.findIndex(({ index, term }) => term !== this.core.termAt(index))
     return replacedAt < 0 ? stored : stored.slice(0, replacedAt)

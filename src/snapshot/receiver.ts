@@ -20,6 +20,7 @@ import type { NodeId } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
 import { backoff } from '../base/retry.js'
 import { pause } from '../base/waiting.js'
+import { InvariantError } from '../raft/invariant.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import { ChunkPuller, type PullPolicy } from './chunk-puller.js'
 import {
@@ -183,12 +184,16 @@ export class RaftSnapshotReceiver {
     }
   }
 
-  /** Runs a storage step. A failure counts as a fatal disk error, unless the target reports an invalid snapshot. */
+  /**
+   * Runs a storage step. A failure counts as a fatal disk error, unless the target reports an invalid snapshot. A
+   * violated invariant is fatal even if the transfer was canceled.
+   */
   async #store(transfer: Transfer, run: () => Promise<unknown>): Promise<void> {
     try {
       await run()
     } catch (error) {
-      transfer.hasStoringFailed = !transfer.controller.signal.aborted && !(error instanceof CorruptionError)
+      const isDiskError = !transfer.controller.signal.aborted && !(error instanceof CorruptionError)
+      transfer.hasStoringFailed = isDiskError || error instanceof InvariantError
       throw error
     }
   }

@@ -8,12 +8,14 @@ import { Compaction } from '../../src/engine/compaction.js'
 import { ShardStates } from '../../src/engine/machine/shard-states.js'
 import { ReplayedState } from '../../src/engine/replayed-state.js'
 import type { Replica } from '../../src/engine/replica.js'
+import { AreaPair } from '../../src/engine/storage/state/area-pair.js'
+import { RecordTable } from '../../src/engine/storage/state/record-table.js'
 import { captureState } from '../../src/engine/storage/state/state-capture.js'
 import { StateStore } from '../../src/engine/storage/state/state-store.js'
 import { defaultTuning } from '../../src/engine/tuning.js'
 import { shardOf } from '../../src/protocol/keys/sharding.js'
 import { explainViolation, InvariantError } from '../../src/raft/invariant.js'
-import { EntryKind } from '../../src/raft/types.js'
+import { EntryKind, type MessageAfterPersist, type Output } from '../../src/raft/types.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { putBatch, testShards } from './support/engine-fixture.js'
@@ -73,6 +75,30 @@ function applyInstead({ world, replica }: Victim, indexes: number[]): void {
   world.write()
 }
 
+/** Changes the next output of the core. */
+function changeOutput({ world, replica }: Victim, change: (output: Output) => Partial<Output>): void {
+  const { core } = replica
+  const drain = core.drain.bind(core)
+  core.drain = () => {
+    core.drain = drain
+    const output = drain()
+    return { ...output, ...change(output) }
+  }
+  world.engines.get('a')!.host.wake(replica)
+}
+
+/** Makes the core send a message for which it has asked for no write. */
+function sendUnwritten(victim: Victim, fields: Partial<MessageAfterPersist>): void {
+  const message = { from: 'a', to: 'b', term: victim.replica.term, sequence: 1, ...fields } as MessageAfterPersist
+  changeOutput(victim, () => ({ persist: null, sendAfterPersist: [message] }))
+}
+
+const areasOf = (store: StateStore) =>
+  instanceBehind<AreaPair>(
+    (seams, found) => seams.replaceGetter(AreaPair, 'prefix', (each) => String(found.push(each))),
+    () => store.prefix,
+  )
+
 /** The bugs, by the message of the assertion that must catch them. */
 const bugs: Record<string, (victim: Victim) => void> = {
   'Entry 4 must not be applied directly after entry 2': (victim) => applyInstead(victim, [4]),
@@ -100,6 +126,51 @@ const bugs: Record<string, (victim: Victim) => void> = {
   },
   [`The revision of shard ${shard} must not fall from 1 to 0`]: ({ shards }) => {
     shards.get(shard).revision = 0
+  },
+  'A term must be durable before a message carries it': (victim) =>
+    sendUnwritten(victim, { type: 'vote-reply', granted: false, term: 9 }),
+  'A vote must be durable before it is sent': (victim) => sendUnwritten(victim, { type: 'vote-reply', granted: true }),
+  'Entries must be durable before they are acknowledged': (victim) => {
+    sendUnwritten(victim, { type: 'append-reply', accepted: true, matchIndex: 3 })
+    victim.world.write()
+  },
+  'Proposals must enter the log in index order': (victim) => {
+    changeOutput(victim, ({ accepted }) => ({ accepted: accepted.toReversed() }))
+    victim.world.write()
+    victim.world.write()
+  },
+  'A proposal must get its reply when its entry is applied': (victim) => {
+    changeOutput(victim, ({ accepted }) => ({ accepted: accepted.map((each) => ({ ...each, index: 2 })) }))
+    victim.world.write()
+  },
+  'A flush must not start before the previous one is durable': ({ store }) => {
+    const table = instanceBehind<RecordTable>(
+      (seams, found) => seams.replaceGetter(RecordTable, 'dirtyBytes', (each) => found.push(each)),
+      () => store.advance(store.appliedIndex),
+    )
+    table.freeze()
+  },
+  'A flush must go to the area that holds the state': ({ store }) => {
+    const areas = areasOf(store)
+    store.assertLogged = () => Object.defineProperty(areas, 'prefix', { value: 'other' })
+  },
+  'A record that is being flushed must be copied': ({ world, replica, store }) => {
+    // So many records are encoded in slices, and the flush has not been written when the violation is found.
+    const record = { sizeBytes: 0, encode() {} }
+    for (let count = 0; count < 10_000; count++) store.set(`key ${count}`, record)
+    store.flushSoon()
+    replica.machine.apply = () => {
+      store.set('key 9999', record)
+      return []
+    }
+    world.write()
+  },
+  'A read of the log must return exactly the entries': ({ world, replica }) => {
+    const table = world.directories[0]!.raftLog.table(group)
+    const recordsFrom = table.recordsFrom.bind(table)
+    table.recordsFrom = () => recordsFrom(2)
+    replica.core.entries = () => []
+    replica.readCommitted(1, 2, 1e6).catch(() => {})
   },
   'Only committed entries may be applied': ({ world, store }) => {
     store.advance = store.advance.bind(store, 9)
@@ -130,6 +201,47 @@ describe('the assertions of a replica', () => {
         for (const each of others) if (each.isLeader) each.propose(putBatch(200, 'later', 'value'), () => {})
         await world.timeUntil(() => others.every((each) => each.readLocal(Buffer.from('later'))))
       }))
+
+  it('stop all replicas of the node if the log finds a violation, which is not taken for a disk failure', () =>
+    withVictim(async (victim) => {
+      const { world } = victim
+      const failures: unknown[] = []
+      world.onFailure = (error) => failures.push(error)
+      changeOutput(victim, ({ persist }) => ({ persist: { ...persist!, hardState: { term: 0, vote: null } } }))
+      world.write()
+      await world.run(2 * defaultTuning.flushAfterMs, false)
+
+      expect(failures).to.have.length(1)
+      expect(failures[0]).to.include({ code: 'INVARIANT_VIOLATED' })
+      expect(String(failures[0])).to.include('Raft log stopped').and.include('The stored term must not fall')
+      expect(world.replicas().filter(({ stopped }) => stopped)).to.have.members(world.replicas(['a']))
+      for (const each of [1, 2]) expect(captureState(world.directories[0]!.state, each).index).to.equal(0)
+      await world.timeUntil(() => world.isLedBy(['b', 'c']))
+    }))
+
+  it('keep a group from having two replicas on a node', () =>
+    withVictim(async ({ world, replica }) => {
+      expect(() => world.engines.get('a')!.host.add(replica)).to.throw(InvariantError, 'only one replica')
+    }))
+
+  it('let a Raft snapshot become the state only by way of a cleared area and a commit', () =>
+    withVictim(async ({ world, store }) => {
+      const areas = areasOf(store)
+      expect(() => store.stage([])).to.throw(InvariantError, 'needs an area that was cleared')
+      await store.beginStaging()
+      expect(() => areas.swap()).to.throw(InvariantError, 'before its Raft snapshot is committed')
+      store.discardStaging()
+      expect(String(await failureOf(areas.commitStaged(0, new Uint8Array(0))))).to.include('needs an area that was')
+
+      await world.runtime.settle(store.beginStaging())
+      await areas.commitStaged(0, new Uint8Array(0))
+      const failures: unknown[] = []
+      world.onFailure = (error) => failures.push(error)
+      store.discardStaging()
+      await world.timeUntil(() => failures.length > 0)
+      expect(failures[0]).to.include({ code: 'INVARIANT_VIOLATED' })
+      expect(String(failures[0])).to.include('The area that holds the state must not be cleared')
+    }))
 
   it('refuse a Raft snapshot that contradicts a committed entry', () =>
     withVictim(async ({ replica }) => {

@@ -4,6 +4,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { Seams } from '../../sim/nodes/seams.js'
 import { LocalReplica } from '../../src/engine/local/local-replica.js'
+import { KeyWriter } from '../../src/engine/machine/key-writer.js'
 import { ShardStates } from '../../src/engine/machine/shard-states.js'
 import { StateStore } from '../../src/engine/storage/state/state-store.js'
 import { openLocal } from '../../src/index.js'
@@ -63,6 +64,21 @@ describe('a violated invariant in a local store', () => {
       inject: () => seams.replaceGetter(LocalReplica, 'appliedIndex', (_, index) => index + 1),
     },
     {
+      message: 'A write must carry the current revision of its shard',
+      isWritten: false,
+      inject: () =>
+        seams.replace(KeyWriter, 'write', (write) => {
+          return function (shard, slot, record) {
+            write.call(this, shard, slot, record, 0)
+          }
+        }),
+    },
+    {
+      message: 'Starting a round needs a state that is flushed',
+      isWritten: false,
+      inject: () => seams.replaceGetter(StateStore, 'appliedIndex', (_, index) => index + 1),
+    },
+    {
       message: 'The applied index must not fall',
       isWritten: false,
       inject: () =>
@@ -96,4 +112,14 @@ describe('a violated invariant in a local store', () => {
           await store.close()
         }
       }))
+
+  it('stops the store instead of serving a read from a state that is not durable', () =>
+    withTempDirectory(async (location) => {
+      await using store = await openLocal({ location, shards: 1 })
+      await store.kv.put('key', 'first')
+      seams.replaceGetter(StateStore, 'appliedIndex', (_, index) => index + 1)
+      await failureOf(store.kv.get('key'))
+      expect(store.failure).to.include({ code: 'INVARIANT_VIOLATED' })
+      expect(String(store.failure)).to.include('A read needs a state that is flushed')
+    }))
 })

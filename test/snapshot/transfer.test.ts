@@ -4,6 +4,7 @@
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
+import { InvariantError } from '../../src/raft/invariant.js'
 import type { RaftSnapshotManifest, TransferRecord } from '../../src/snapshot/messages.js'
 import {
   RaftSnapshotReceiver,
@@ -396,6 +397,20 @@ describe('a snapshot transfer', () => {
       await runtime.settle(transfers.receiver.cancel(group))
       await runtime.settle(runtime.sleep(5000))
       expect([transfers.target.staged, transfers.target.installed, transfers.retries]).to.deep.equal([[], [], []])
+    }))
+
+  it('reports a violated invariant although the transfer was canceled meanwhile', () =>
+    withTransfers(async (transfers) => {
+      await transfers.sender('a')
+      await transfers.start()
+      const violation = new InvariantError('The area is in use')
+      transfers.target.stage = async () => {
+        void transfers.receiver.cancel(group)
+        throw violation
+      }
+      transfers.offer('a')
+      await transfers.until(() => transfers.receiver.status(group) === undefined)
+      expect(transfers.failures).to.deep.equal([violation])
     }))
 
   it('hazard d11: reports a storage failure of the receiver, and ends without retrying', () =>

@@ -9,7 +9,7 @@ import { blockBytes, type LogFile, type LogFiles } from '../../../src/engine/sto
 import { LogScan } from '../../../src/engine/storage/log/log-scan.js'
 import { type GroupWork, LogStore } from '../../../src/engine/storage/log/log-store.js'
 import { LogTable } from '../../../src/engine/storage/log/log-table.js'
-import { Segment } from '../../../src/engine/storage/log/segment-pool.js'
+import { Segment, SegmentPool } from '../../../src/engine/storage/log/segment-pool.js'
 import { SimulatedFiles } from '../disk/simulated-files.js'
 import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutation.js'
@@ -103,8 +103,10 @@ export const logMutations: readonly NodeMutation[] = [
     violates: ['C6'],
     plan: 'segments',
     description: 'A segment is reused while a group still needs its entries (D8.61)',
-    inject: (seams) =>
-      seams.replaceGetter(Segment, 'isNeeded', (segment, isNeeded) => isNeeded && segment.liveBytes > 100),
+    inject: (seams) => {
+      seams.replace(SegmentPool, 'assertUnused', () => () => {})
+      seams.replaceGetter(Segment, 'isNeeded', (segment, isNeeded) => isNeeded && segment.liveBytes > 100)
+    },
   },
   {
     name: 'copied-record-misplaced',
@@ -147,6 +149,7 @@ export const logMutations: readonly NodeMutation[] = [
     plan: 'truncation',
     description: 'Entries that replace others continue the same run, so the replaced ones are loaded (D2.12)',
     inject: (seams) => {
+      seams.replace(GroupLog, 'assertNewRun', () => () => {})
       seams.replace(GroupLog, 'write', (write) => {
         return function (frame, work) {
           const run = this.state().runs.at(-1)

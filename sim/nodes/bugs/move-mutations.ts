@@ -84,6 +84,7 @@ export const moveMutations: readonly NodeMutation[] = [
     plan: 'lateSteps',
     description: 'A group that has refused a shard still accepts a late install (s8)',
     inject: (seams) => {
+      seams.replace(Moves, 'assertDone', () => () => {})
       // Only the first refusal of a move is forgotten, or a shard whose sender is gone would be refused forever.
       const forgotten = new WeakSet<ShardOwnership>()
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
@@ -117,6 +118,7 @@ export const moveMutations: readonly NodeMutation[] = [
     plan: 'moves',
     description: 'The deadlines of a moved shard are compared with the log time of the new group',
     inject: (seams) => {
+      seams.replace(ShardStates, 'assertTimeIs', () => () => {})
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
           setOwnership.call(this, shard, { ...ownership, offsetMs: 0 })

@@ -118,6 +118,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plan: 'crashes',
     description: 'A log write is treated as durable when it starts (D1.4, D1.5)',
     inject: (seams) => {
+      seams.replace(Replica, 'assertSendable', () => () => {})
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
           write.call(this, works).catch(() => {})
@@ -153,6 +154,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plan: 'failingDisks',
     description: 'A failed log write is treated as durable (d12, D7)',
     inject: (seams) => {
+      seams.replace(Replica, 'assertSendable', () => () => {})
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
           return write.call(this, works).catch(() => {})
@@ -172,8 +174,10 @@ export const nodeMutations: readonly NodeMutation[] = [
     violates: ['R11'],
     plan: 'crashes',
     description: 'Term and vote are left out of the batch (D1.1)',
-    inject: (seams) =>
-      changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, hardState: null } })),
+    inject: (seams) => {
+      seams.replace(Replica, 'assertSendable', () => () => {})
+      changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, hardState: null } }))
+    },
   },
   {
     name: 'flush-ahead-of-log',
@@ -252,6 +256,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plan: 'clients',
     description: 'A repeated request is carried out again',
     inject: (seams) => {
+      seams.replace(SessionRecord, 'assertNew', () => () => {})
       seams.replace(SessionRecord, 'find', () => {
         return () => undefined
       })

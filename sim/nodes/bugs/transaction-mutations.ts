@@ -98,6 +98,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'abandonedCommits',
     description: 'An inquiry aborts a transaction without raising the generation, so it can still commit',
     inject: (seams) => {
+      seams.replace(Transactions, 'assertAborted', () => () => {})
       seams.replace(Transactions, 'inquire', (inquire) => {
         return function (home, id) {
           return inquire.call(this, home, id, -1)
@@ -180,6 +181,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'repeatedSteps',
     description: 'A duplicate of a prepare is executed again',
     inject: (seams) => {
+      seams.replace(SessionRecord, 'assertNew', () => () => {})
       const applying = watchApplying(seams)
       seams.replace(SessionRecord, 'find', (find) => {
         return function (sequence) {
@@ -339,6 +341,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'lockedExpiry',
     description: 'A key expires while a transaction has locked it',
     inject: (seams) => {
+      seams.replace(KeyLocks, 'assertUnlocked', () => () => {})
       const applying = watchApplying(seams)
       seams.replace(KeyLocks, 'find', (find) => {
         return function (...parameters) {

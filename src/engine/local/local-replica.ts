@@ -129,6 +129,7 @@ export class LocalReplica implements TimedReplica {
     const untilMs = runtime.nowMs() + applySliceMs
     this.#phase = 'flushing'
     try {
+      store.assertFlushed(store.appliedIndex, 'Starting a round')
       do {
         const { data, reply } = this.#proposals[this.#proposalsAt++]!
         const applied = { data, reply, results: [] as readonly CommandResult[] }
@@ -197,7 +198,19 @@ export class LocalReplica implements TimedReplica {
   awaitReadable(reply: ReadReply): void {
     if (this.#stopped) reply('stopped')
     else if (this.#phase === 'flushing') this.#reads.push(reply)
-    else reply(null)
+    else reply(this.#checkDurable() ? null : 'stopped')
+  }
+
+  /** Stops the store and returns false if a read would see a write that a crash could undo. */
+  #checkDurable(): boolean {
+    const { store, onFailure } = this.#options
+    try {
+      store.assertFlushed(store.appliedIndex, 'A read')
+      return true
+    } catch (error) {
+      onFailure(error)
+      return false
+    }
   }
 
   /** A stale read waits like any other, because there is only one state and its unflushed part may still be lost. */

@@ -19,6 +19,7 @@ import {
   readGuardChange,
   readLeaseAction,
 } from '../../protocol/entries/command.js'
+import { StepOutcome } from '../../protocol/entries/commit-step.js'
 import { LeaseAction } from '../../protocol/entries/expiry.js'
 import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../protocol/entries/integer.js'
 import {
@@ -28,6 +29,7 @@ import {
   StepKind,
   type Transaction,
 } from '../../protocol/entries/transaction.js'
+import { invariant } from '../../raft/invariant.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'
@@ -77,7 +79,15 @@ export class Commands {
   }
 
   readonly execute = (command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult => {
+    const { revision } = shard
     const result = this.#execute(command, shard, session)
+    if (shard.revision !== revision) {
+      const isStep = command.type === CommandType.step
+      const isDone = result.status === CommandStatus.ok && (!isStep || result.version === StepOutcome.done)
+      invariant(isDone, 'A command that is refused must have no effect')
+      // A commit takes a revision for each of its parts, and may list a shard twice.
+      invariant(isStep || shard.revision === revision + 1, 'A command must take only one revision')
+    }
     if (result.body !== undefined) this.#bodyBytes += result.body.length
     return result
   }

@@ -1,7 +1,10 @@
 /**
  * KeyWriter changes the keys of a group on behalf of commands, transactions and expiry, and checks their leases.
  *
- * Invariant: each change reaches the values, the expiry index, the recent writes and the watch history together.
+ * Invariants:
+ * 1. Each change reaches the values, the expiry index, the recent writes and the watch history together.
+ * 2. Each change carries the revision that its shard has just taken.
+ * 3. Only the steps of transactions change a key that a transaction has locked.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { type CommandInBatch, type CommandResult, CommandStatus } from '../../protocol/entries/command.js'
@@ -9,6 +12,7 @@ import type { StoredExpiry, WantedLifetime } from '../../protocol/entries/expiry
 import { maxLeaseKeys } from '../../protocol/entries/expiry.js'
 import type { WrittenValue } from '../../protocol/entries/transaction.js'
 import { type KeyWrite, keepExpiry } from '../../protocol/keys/footprint.js'
+import { invariant } from '../../raft/invariant.js'
 import type { Slot } from '../storage/state/record-table.js'
 import { recordPrefixLength } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -16,6 +20,7 @@ import type { ExpiryIndex } from './expiry-index.js'
 import type { LeaseRecord } from './records/lease-record.js'
 import { ValueRecord } from './records/value-record.js'
 import { downtimeFor, incrementRevision, type ShardState, type ShardStates } from './shard-states.js'
+import type { KeyLocks } from './transactions/key-locks.js'
 import type { RecentWrites } from './transactions/recent-writes.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
@@ -29,6 +34,7 @@ export class KeyWriter {
   readonly #history: WatchHistory
   readonly #runs: ShardRuns
   readonly #recentWrites: RecentWrites
+  readonly #locks: KeyLocks
 
   constructor(
     store: StateStore,
@@ -38,6 +44,7 @@ export class KeyWriter {
     history: WatchHistory,
     runs: ShardRuns,
     recentWrites: RecentWrites,
+    locks: KeyLocks,
   ) {
     this.#store = store
     this.#shards = shards
@@ -46,9 +53,20 @@ export class KeyWriter {
     this.#history = history
     this.#runs = runs
     this.#recentWrites = recentWrites
+    this.#locks = locks
   }
 
+  /** Changes a key for a command or an expiry, which has found that no transaction has locked it. */
   write(shard: ShardState, slot: Slot, record: ValueRecord | null, revision: number): void {
+    this.#locks.assertUnlocked(shard.shard, slot.key)
+    this.#write(shard, slot, record, revision)
+  }
+
+  #write(shard: ShardState, slot: Slot, record: ValueRecord | null, revision: number): void {
+    invariant(
+      revision === shard.revision && (record === null || record.revision === revision),
+      'A write must carry the current revision of its shard',
+    )
     const before = (slot.record as ValueRecord | null)?.expiry
     const after = record?.expiry
     if (before !== after) this.#expiries.updateKey(shard.shard, slot.key.slice(recordPrefixLength), before, after)
@@ -71,7 +89,7 @@ export class KeyWriter {
       if (value === null && before === null) continue
       revision ||= incrementRevision(shard)
       const stored = expiry === keepExpiry ? before?.expiry : this.resolveExpiry(shard, name, expiry)
-      this.write(shard, slot, value && new ValueRecord((before?.version ?? 0) + 1, revision, value, stored), revision)
+      this.#write(shard, slot, value && new ValueRecord((before?.version ?? 0) + 1, revision, value, stored), revision)
     }
     return revision
   }
@@ -82,6 +100,7 @@ export class KeyWriter {
     const revision = lease.count === 0 ? shard.revision : incrementRevision(shard)
     for (const key of lease.keys) {
       const slot = this.#values.slot(key)
+      this.#locks.assertUnlocked(shard.shard, slot.key)
       this.#values.put(shard.shard, slot, null)
       this.#record(shard, slot.key, null, revision)
     }

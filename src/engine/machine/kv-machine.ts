@@ -8,6 +8,7 @@
  *    shard in the same flush as its effect.
  * 3. Expiry (expiry-index.ts) acts like a delete: of a single key, or of all of a lease's keys in one step.
  * 4. Neither a command nor an expiry touches a key that a transaction has locked (transactions/key-locks.ts).
+ * 5. A flush holds only whole entries.
  */
 
 import { toLatin1 } from '../../base/bytes.js'
@@ -27,6 +28,7 @@ import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/m
 import { isRestoreEntry, readRestoreEntry } from '../../protocol/entries/restore-entry.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
 import { isPinEntry, readPinStep } from '../../protocol/messages/pin-protocol.js'
+import { invariant } from '../../raft/invariant.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { ShardSize } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -83,6 +85,8 @@ export class KvMachine {
   readonly #sessions: Sessions
   readonly #writer: KeyWriter
   readonly #commands: Commands
+  /** An entry is being applied, or has failed half way. */
+  #isWithinEntry = false
   /** The recent writes, in order. */
   readonly history: WatchHistory
   /** Tells this history from that of another copy of the store. */
@@ -166,9 +170,9 @@ export class KvMachine {
     const isRestoring = () => this.restoration.isOpen
     this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, guards, isRestoring })
     this.exports = new ShardExport(store, this.#shards, history, this.census, guards)
-    this.#writer = new KeyWriter(store, this.#shards, values, expiries, history, runs, this.recentWrites)
     const serves = (shard: number) => this.serves(shard)
     this.locks = new KeyLocks({ store, expiries, serves })
+    this.#writer = new KeyWriter(store, this.#shards, values, expiries, history, runs, this.recentWrites, this.locks)
     this.transactions = new Transactions({
       store,
       values,
@@ -201,8 +205,10 @@ export class KvMachine {
    * is malformed, in which case the group must stop.
    */
   apply(data: Uint8Array): CommandResult[] {
+    this.#isWithinEntry = true
     const results = this.#apply(data)
     if (this.pins.open.length > 0) this.pins.enforceLimits(this.timeMs)
+    this.#isWithinEntry = false
     return results
   }
 
@@ -248,6 +254,7 @@ export class KvMachine {
       this.locks.invalidateShard(shard)
       this.recentWrites.clear()
     }
+    invariant(this.serves(shard) || !this.locks.hasAny(shard), 'A shard that is not served must have no locks')
     if (this.#shards.ownershipOf(shard)?.phase === OwnershipPhase.leaving) this.watches.endShardPolls(shard)
     return [result]
   }
@@ -397,6 +404,7 @@ export class KvMachine {
 
   /** Writes the values that change with every command to the store. Call it right before a flush. */
   saveShards(): void {
+    invariant(!this.#isWithinEntry, 'A flush must not hold part of an entry')
     this.history.save()
     this.#shards.save()
     this.#values.save()

@@ -28,6 +28,7 @@ import { type CommandResult, CommandStatus, readGuardChange } from '../../protoc
 import { MoveAction, type MovedRecord, type MoveEntry } from '../../protocol/entries/move-entry.js'
 import type { IndexGuard } from '../../protocol/keys/index-guards.js'
 import { shardOfLatin1 } from '../../protocol/keys/sharding.js'
+import { invariant } from '../../raft/invariant.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'
@@ -86,12 +87,38 @@ export class Moves {
     const ownership = this.#options.shards.ownershipOf(shard)
     const result = this.#applyStep(entry, ownership, timeMs)
     const next = this.#options.shards.ownershipOf(shard)
+    if (ownership !== null && next !== ownership) this.assertChange(entry, ownership, next!)
+    if (result.status === CommandStatus.ok) this.assertDone(entry, next ?? initialOwnership)
     if (next !== ownership) this.steps++
     if (ownership?.phase === OwnershipPhase.arriving && next?.phase !== OwnershipPhase.arriving) {
       this.#settled.push(...(this.#waiting.get(shard) ?? []))
       this.#waiting.delete(shard)
     }
     return result
+  }
+
+  /** Throws InvariantError if a step has changed a shard's ownership against invariant 1, 3 or 4. */
+  assertChange({ action, epoch }: MoveEntry, before: ShardOwnership, next: ShardOwnership): void {
+    if (next.phase === OwnershipPhase.serving && before.phase !== OwnershipPhase.serving) {
+      const decision = before.phase === OwnershipPhase.arriving ? MoveAction.install : MoveAction.resume
+      invariant(
+        action === decision && epoch === before.epoch,
+        'Only the outcome of its move may put a shard in service',
+      )
+    } else if (isAt(before, OwnershipPhase.arriving, next.epoch) && next.phase === OwnershipPhase.arriving)
+      invariant(next.parts === before.parts + 1, 'The parts of a shard must arrive one by one')
+    else if (next.phase === OwnershipPhase.arriving)
+      invariant(!hasRecords(before), 'A shard must not arrive among the records of an earlier period')
+  }
+
+  /** Throws InvariantError unless a step has had the effect on which the other group will act when it succeeds. */
+  assertDone({ action, epoch }: MoveEntry, ownership: ShardOwnership): void {
+    if (action === MoveAction.freeze)
+      invariant(isAt(ownership, OwnershipPhase.leaving, epoch), 'A shard that is reported as frozen must be frozen')
+    else if (action === MoveAction.refuse)
+      invariant(isAt(ownership, OwnershipPhase.refused, epoch), 'A refusal must be recorded before it is reported')
+    else if (action === MoveAction.install)
+      invariant(wasInstalled(ownership, epoch), 'A shard that is reported as installed must have been installed')
   }
 
   /**
@@ -189,6 +216,7 @@ export class Moves {
     shards.enter(shard, state)
     shards.assertRevisionReaches(shard, state.revision)
     shards.setOwnership(shard, { ...initialOwnership, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
+    shards.assertTimeIs(shard, state.timeMs)
     expiries.invalidateShard(shard)
     history.adopt(shard, state.blocks)
     return succeeded(epoch)

@@ -15,7 +15,7 @@
 
 import type { DowntimeEntry } from '../../protocol/entries/downtime-entry.js'
 import { isClaimName } from '../../protocol/keys/reserved-keys.js'
-import { InvariantError } from '../../raft/invariant.js'
+import { InvariantError, invariant } from '../../raft/invariant.js'
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { ClocksRecord } from './records/clocks-record.js'
@@ -39,6 +39,8 @@ export interface ShardState {
   /** The highest revision that the shard has had here. It equals `revision`, unless a bug has lowered that. */
   highestRevision: number
   expiryWatermark: number
+  /** The expiry watermark as it was last loaded or saved. */
+  savedWatermark: number
   forgottenMs: number
   historyUntilMs: number
   downtimeMs: number
@@ -122,6 +124,7 @@ export class ShardStates {
       revision,
       highestRevision: revision,
       expiryWatermark,
+      savedWatermark: expiryWatermark,
       forgottenMs,
       historyUntilMs,
       downtimeMs,
@@ -178,6 +181,11 @@ export class ShardStates {
     assertRevision(this.get(shard), earlierRevision)
   }
 
+  /** Throws InvariantError unless the shard's time goes on from where it stopped in another group. */
+  assertTimeIs(shard: number, timeMs: number): void {
+    invariant(this.timeIn(this.get(shard)) === timeMs, "A shard's time must stand still during its move")
+  }
+
   setOwnership(shard: number, ownership: ShardOwnership): void {
     this.assertTransition(shard, ownership)
     this.#modifyOwnership(({ ownerships }) => ownerships.set(shard, ownership))
@@ -208,6 +216,8 @@ export class ShardStates {
     for (const [shard, state] of this.#shards) {
       if (!state.dirty) continue
       assertRevision(state, state.highestRevision)
+      invariant(state.expiryWatermark >= state.savedWatermark, "A shard's expiry watermark must not fall")
+      state.savedWatermark = state.expiryWatermark
       state.dirty = false
       this.#store.set(
         shardPrefix(shard, RecordType.shard),

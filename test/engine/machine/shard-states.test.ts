@@ -1,16 +1,13 @@
-/** Tests the assertions on a shard's revision and ownership: a bug trips them, and no log does. */
+/** Tests the assertions on a shard's revision and ownership. assertions.test.ts shows that no log trips them. */
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { initialOwnership, OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
 import { incrementRevision, raiseRevision, ShardStates } from '../../../src/engine/machine/shard-states.js'
 import { ReplayedState } from '../../../src/engine/replayed-state.js'
-import { CommandType } from '../../../src/protocol/entries/command.js'
 import { encodeMoveEntry, MoveAction, type MoveStep } from '../../../src/protocol/entries/move-entry.js'
-import { encodeRestoreEntry, RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
 import { InvariantError } from '../../../src/raft/invariant.js'
-import { fc } from '../../support/fast-check.js'
-import { encodeCommands, shardOfKey } from '../support/machine-fixture.js'
+import { shardOfKey } from '../support/machine-fixture.js'
 
 const key = Buffer.from('k')
 const shard = shardOfKey(key)
@@ -80,39 +77,5 @@ describe('the assertions on a shard', () => {
     machine.apply(encodeMoveEntry(shard, 2, arrive))
     expect(() => machine.apply(encodeMoveEntry(shard, 2, install))).to.throw(InvariantError, 'fall from 2 to 0')
     expect(machine.serves(shard)).to.equal(false)
-  })
-
-  it('hold for writes and the steps of moves and restores in any order', () => {
-    const steps = fc.constantFrom<MoveStep>(
-      arrive,
-      install,
-      ...[MoveAction.offer, MoveAction.freeze, MoveAction.refuse].map((action) => ({ action, group: 2 })),
-      ...[MoveAction.resume, MoveAction.release, MoveAction.purged].map((action) => ({ action })),
-      { action: MoveAction.fill, part: 0, records: [] },
-    )
-    const id = Buffer.alloc(16)
-    const entry = { key, value: key, version: 1, revision: 70, expiry: undefined }
-    const restores = fc.constantFrom(
-      encodeRestoreEntry(id, { action: RestoreAction.begin, revision: 0, shards: [] }),
-      encodeRestoreEntry(id, { action: RestoreAction.put, entries: [{ shard, entry }] }),
-      ...[0, 1].map((revision) => encodeRestoreEntry(id, { action: RestoreAction.end, revision, shards: [shard] })),
-    )
-    // Epochs are relative to the shard's, so that many steps take effect.
-    const moves = fc.record({ step: steps, ahead: fc.constantFrom(-2, 0, 0, 0, 1, 2, 2) })
-    const logs = fc.array(fc.oneof({ arbitrary: moves, weight: 12 }, restores), { minLength: 100, maxLength: 100 })
-    return fc.assert(
-      fc.property(logs, async (log) => {
-        const { machine } = await openEmpty()
-        for (const [at, item] of log.entries()) {
-          const { epoch } = machine.ownershipOf(shard) ?? initialOwnership
-          machine.apply('step' in item ? encodeMoveEntry(shard, Math.max(epoch + item.ahead, 0), item.step) : item)
-          machine.apply(
-            encodeCommands(1, at + 1, [{ type: CommandType.put, sequence: at + 1, shard, key, value: key }]),
-          )
-          machine.saveShards()
-        }
-      }),
-      { numRuns: 300 },
-    )
   })
 })

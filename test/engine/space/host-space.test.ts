@@ -5,6 +5,7 @@ import type { Replica } from '../../../src/engine/replica.js'
 import { ReplicaStateOwner } from '../../../src/engine/replica-loader.js'
 import { SpaceKeeper } from '../../../src/engine/space/space-keeper.js'
 import { Volume } from '../../../src/engine/space/volume.js'
+import { invariant } from '../../../src/raft/invariant.js'
 import { EntryKind } from '../../../src/raft/types.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
@@ -12,7 +13,7 @@ const kibibyte = 1024
 const mebibyte = 1024 * kibibyte
 
 /** The volume has 100 MiB, of which 30 MiB are its reserve. The log's floor is 512 KiB. */
-function simulate(freeBytes: number) {
+function simulate(freeBytes: number, overrides: object = {}) {
   const runtime = new SimulatedRuntime({ seed: 1 })
   const disk = { totalBytes: 100 * mebibyte, freeBytes }
   const space = new SpaceKeeper(new Volume({ runtime, space: disk, measure: async () => disk }), 'data', [])
@@ -26,6 +27,7 @@ function simulate(freeBytes: number) {
     timers: { electionTimeoutMs: 1000, heartbeatIntervalMs: 100 },
     onStatus() {},
     onFailure: (error: unknown) => expect.fail(`${error}`),
+    ...overrides,
   } as unknown as HostOptions)
 
   /** Adds a replica whose core has one entry to store. */
@@ -43,6 +45,21 @@ function simulate(freeBytes: number) {
 }
 
 describe('a host that is short of disk space', () => {
+  it('stops its replicas if the log finds a violated invariant while it gives back space', async () => {
+    const failures: unknown[] = []
+    const tidy = () => invariant(false, 'A segment is needed')
+    const { runtime, add } = simulate(40 * mebibyte, {
+      log: { write: async () => {}, tidy },
+      onFailure: (error: unknown) => failures.push(error),
+    })
+    const calls: string[] = []
+    Object.assign(add(0), { discardChanges: () => calls.push('discard'), stop: () => calls.push('stop') })
+    await runtime.advance(3000)
+    expect(calls).to.deep.equal(['discard', 'stop'])
+    expect(failures).to.have.length(1)
+    expect(failures[0]).to.include({ code: 'INVARIANT_VIOLATED' })
+  })
+
   it('limits the proposals of one tick to a share of the free space, and admits more once they are stored', async () => {
     const { runtime, host, add } = simulate(40 * mebibyte)
     const replica = add(0)

@@ -65,6 +65,7 @@ export class DeadlineRecord implements StateRecord {
   readonly sizeBytes = 0
   /** Only the expiry scan reads these records, in order, from the database. */
   readonly isRarelyRead = true
+  readonly isShared = true
 
   static decode(reader: Reader): DeadlineRecord {
     reader.end()

@@ -5,6 +5,7 @@
 import type { Reader, Writer } from '../../../base/codec.js'
 import { lowerBound } from '../../../base/sorted-keys.js'
 import { type CommandResult, CommandStatus, readResult, writeResult } from '../../../protocol/entries/command.js'
+import { invariant } from '../../../raft/invariant.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 const identity = (sequence: number) => sequence
@@ -91,9 +92,18 @@ export class SessionRecord implements StateRecord {
 
   /** Stores the result of a request with this session start, applied at log time `timeMs`. */
   complete(sequence: number, result: CommandResult, sessionStart: number, timeMs: number): void {
+    this.assertNew(sequence)
     if (sessionStart > this.sessionStart) this.sessionStart = sessionStart
     this.touchedMs = timeMs
     this.#insert(sequence, result)
+  }
+
+  /** Throws InvariantError if a request has a result here, or may have had one that was dropped. */
+  assertNew(sequence: number): void {
+    invariant(
+      sequence >= this.#lowWater && this.#sequences[this.#indexOf(sequence)] !== sequence,
+      'A request must not be executed twice',
+    )
   }
 
   #insert(sequence: number, result: CommandResult): void {

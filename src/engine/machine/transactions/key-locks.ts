@@ -14,6 +14,8 @@ import { LeaseAction } from '../../../protocol/entries/expiry.js'
 import { readTransaction, StepKind } from '../../../protocol/entries/transaction.js'
 import type { PreparedPart } from '../../../protocol/entries/unfinished-transactions.js'
 import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../../protocol/keys/footprint.js'
+import { invariant } from '../../../raft/invariant.js'
+import { recordPrefixLength } from '../../storage/state/state-layout.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { ExpiryIndex } from '../expiry-index.js'
 import { RecordType, shardPrefix } from '../records/records.js'
@@ -78,10 +80,24 @@ export class KeyLocks {
   /** Call it before the part is removed from the shard's record. */
   unlock(shard: number, id: string): void {
     const { parts, table } = this.#of(shard)
-    const part = parts.get(id)!
+    const part = parts.get(id)
+    invariant(part !== undefined, 'A prepared part must hold its locks until it is resolved')
     parts.delete(id)
     table.remove(part)
     this.#unblock(part)
+  }
+
+  /** Throws InvariantError unless a served shard has locks for as many parts as its record lists. */
+  assertDerivedFrom(shard: number, { parts }: TransactionsRecord): void {
+    invariant(this.#of(shard).parts.size === parts.size, "A shard's locks must be those of its prepared parts")
+  }
+
+  /** Throws InvariantError if a part has read, scanned or will write the value with this store key. */
+  assertUnlocked(shard: number, valueKey: string): void {
+    const { parts, table } = this.#of(shard)
+    if (parts.size === 0) return
+    const lock = table.findConflict(accessOf([], [valueKey.slice(recordPrefixLength)]), always)
+    invariant(lock === undefined, 'A command or an expiry must not change a locked key')
   }
 
   /** Returns a lock that conflicts with `access` in one of the shards, apart from those of the attempt `ownId`. */

@@ -26,6 +26,7 @@ import {
 } from '../../../protocol/entries/commit-step.js'
 import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../protocol/keys/footprint.js'
 import type { Validation } from '../../../protocol/messages/transaction-protocol.js'
+import { invariant } from '../../../raft/invariant.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { Guards } from '../guards.js'
 import type { Pins } from '../pins/pins.js'
@@ -74,14 +75,18 @@ export class Transactions {
       case StepAction.commit:
         return this.commit(shard, step)
       case StepAction.inquire:
-        return this.inquire(shard, step.id, step.generation)
+        return this.#answerInquiry(shard, step.id, step.generation)
       case StepAction.resolve:
         this.resolve(shard, step.id, step.isCommitted)
         return resultOf(StepOutcome.done)
       default:
-        this.#modify(shard, ({ commits }) => {
-          for (const id of step.ids) commits.delete(id)
-        })
+        this.#modify(
+          shard,
+          ({ commits }) => {
+            for (const id of step.ids) commits.delete(id)
+          },
+          step.ids.length,
+        )
         return resultOf(StepOutcome.done)
     }
   }
@@ -144,6 +149,21 @@ export class Transactions {
     return resultOf(StepOutcome.aborted)
   }
 
+  #answerInquiry(home: number, id: string, generation: number): CommandResult {
+    const result = this.inquire(home, id, generation)
+    if (result.version === StepOutcome.aborted) this.assertAborted(home, id, generation)
+    return result
+  }
+
+  /** Throws InvariantError if the stored record says that a transaction has committed, or would let it commit now. */
+  assertAborted(home: number, id: string, generation: number): void {
+    const record = this.#options.locks.recordOf(home)
+    invariant(
+      !record?.commits.has(id) && (record?.generation ?? 0) !== generation,
+      'A transaction that is reported as aborted must be unable to commit',
+    )
+  }
+
   /**
    * Checks that what a transaction has read is unchanged, and that no other is about to write it. Returns null if so,
    * and otherwise the contended key, which is empty if it is unknown. It changes nothing.
@@ -188,13 +208,18 @@ export class Transactions {
     return resultOf(refusal.status === CommandStatus.leaseLost ? StepOutcome.leaseLost : StepOutcome.leaseFull)
   }
 
-  /** Modifies a shard's record, in place unless a flush shares it. */
-  #modify(shard: number, change: (record: TransactionsRecord) => void): void {
-    const { store } = this.#options
+  /** Modifies a shard's record, in place unless a flush shares it. Only `forgotten` commit records may go. */
+  #modify(shard: number, change: (record: TransactionsRecord) => void, forgotten = 0): void {
+    const { store, locks } = this.#options
     const slot = store.slot(shardPrefix(shard, RecordType.transactions))
     const before = slot.record as TransactionsRecord | null
     const record = before === null ? new TransactionsRecord() : store.isMutable(slot) ? before : before.copy()
+    const generation = before?.generation ?? 0
+    const commits = before?.commits.size ?? 0
     change(record)
+    invariant(record.generation >= generation, "A shard's generation of transactions must not fall")
+    invariant(record.commits.size >= commits - forgotten, 'A commit record must stay until it is forgotten')
+    locks.assertDerivedFrom(shard, record)
     store.put(slot, record.isEmpty ? null : record)
   }
 }

@@ -8,6 +8,7 @@
  * 3. A corrupt record is never copied. It is given up, so that reading it, or loading its group, fails.
  */
 import type { CorruptionError } from '../../../base/errors.js'
+import { invariant } from '../../../raft/invariant.js'
 import { bytesOf, isIntact, RecordKind } from './frames.js'
 import type { GroupLog } from './group-log.js'
 import type { LogTable, StoredRecord } from './log-table.js'
@@ -63,9 +64,12 @@ async function copy(writer: SegmentWriter, bytes: Uint8Array, originals: readonl
   await writer.append(
     ({ segment, records }) => {
       target = segment
-      offsets = originals.map(
-        ({ group, record }) => records.add(group, RecordKind.entries, (to) => to.raw(bytesOf(bytes, record))).offset,
-      )
+      offsets = originals.map(({ group, record }) => {
+        const { offset, checksum } = records.add(group, RecordKind.entries, (to) => to.raw(bytesOf(bytes, record)))
+        // The new frame would otherwise vouch for wrong bytes.
+        invariant(checksum === record.checksum, 'The copy of a record must equal its verified original')
+        return offset
+      })
     },
     () => {
       for (const [at, { table, record }] of originals.entries()) table.move(record, target, offsets[at]!)

@@ -6,13 +6,16 @@
  * 1. A frame gets a state record for every change except an append to the current run.
  * 2. An index is written at most once per run. A truncation or a reset starts a new run, and so does the first append
  *    after opening, because a torn write may have left other entries of the old run on disk.
+ * 3. The log has no gaps, its base and its term never fall, and a vote stands for the rest of its term.
  */
+import { invariant } from '../../../raft/invariant.js'
 import { decodeConfiguration } from '../../../raft/message-codec.js'
 import {
   type ConfigurationRecord,
   type Entry,
   EntryKind,
   type HardState,
+  type LogReset,
   type PersistWork,
   type TermRun,
 } from '../../../raft/types.js'
@@ -53,6 +56,7 @@ export class GroupLog {
   #lastIndex: number
   #runs: readonly Run[]
   #canContinueRun = false
+  #lastFrameId = -1
   /** The terms and configurations of the entries after the base. */
   #terms: TermRun[] = []
   #configurations: ConfigurationRecord[] = []
@@ -72,6 +76,15 @@ export class GroupLog {
     return this.#lastIndex
   }
 
+  get hardState(): HardState {
+    return this.#hardState
+  }
+
+  /** The id of the frame with the last write since opening, or -1. A mere compaction does not count. */
+  get lastFrameId(): number {
+    return this.#lastFrameId
+  }
+
   state(): LogState {
     return { kind: 'log', hardState: this.#hardState, base: this.#base, lastIndex: this.#lastIndex, runs: this.#runs }
   }
@@ -87,11 +100,19 @@ export class GroupLog {
     const entries = work?.entries ?? []
     const first = entries[0]?.index
     const compacts = compactTo !== undefined && compactTo.index > this.#base.index
-    if (work?.hardState) this.#hardState = work.hardState
-    if (work?.reset) this.#moveBase(work.reset, work.reset.keepsLater)
-    if (compacts && compactTo.index > this.#base.index) this.#moveBase(compactTo, true)
+    if (work?.hardState) this.#setHardState(work.hardState)
+    if (work?.reset) this.#reset(work.reset)
+    if (compacts && compactTo.index > this.#base.index) {
+      invariant(compactTo.index <= this.#lastIndex, 'A log must not be compacted beyond its last entry')
+      this.#moveBase(compactTo, true)
+    }
+    if (work !== null) {
+      this.#assertAppendable(work)
+      this.#lastFrameId = frame.id
+    }
     const startsRun = first !== undefined && (first <= this.#lastIndex || !this.#canContinueRun)
     if (startsRun) {
+      this.assertNewRun(frame.id)
       this.truncate(first)
       this.#runs = [...this.#runs, { id: frame.id, firstIndex: first }]
       this.#canContinueRun = true
@@ -101,8 +122,37 @@ export class GroupLog {
     const run = this.#runs.at(-1)!.id
     const extent = frame.records.add(group, RecordKind.entries, (writer) => encodeRunEntries(writer, run, entries))
     this.table.add(first, frame.segment, extent)
-    this.#lastIndex = entries.at(-1)!.index
-    for (const entry of entries) this.track(entry)
+    for (const entry of entries) {
+      invariant(entry.index === this.#lastIndex + 1, 'A log must have no gap between its entries')
+      this.#lastIndex = entry.index
+      this.track(entry)
+    }
+  }
+
+  #setHardState(next: HardState): void {
+    const { term, vote } = this.#hardState
+    invariant(next.term >= term, 'The stored term must not fall')
+    invariant(next.term > term || vote === null || next.vote === vote, 'A stored vote must not change within its term')
+    this.#hardState = next
+  }
+
+  #reset(reset: LogReset): void {
+    // While a reset waits for disk space, the entries that it keeps can be applied, flushed and compacted.
+    if (reset.keepsLater && reset.index < this.#base.index) return
+    invariant(reset.index >= this.#base.index, 'A log must not be reset to an index before its base')
+    this.#moveBase(reset, reset.keepsLater)
+  }
+
+  /** A truncation is stored only as the start of a new run, so it would be lost without an entry at its index. */
+  #assertAppendable({ truncateFrom, entries }: PersistWork): void {
+    const first = entries[0]?.index
+    invariant(truncateFrom === null || truncateFrom === first, 'A truncation must come with an entry at its index')
+    invariant(first === undefined || first > this.#base.index, 'A compacted entry must not be written again')
+  }
+
+  /** Throws InvariantError unless the id sets a new run's records apart from those that it replaces. */
+  assertNewRun(id: number): void {
+    invariant(id > (this.#runs.at(-1)?.id ?? -1), 'A new run of entries must have a higher id than the last')
   }
 
   /** Notes the term and configuration of an entry. Entries that change neither may be omitted. */

@@ -9,9 +9,11 @@
  * 2. A group that has lost acknowledged data is never loaded. It stays corrupt until it is removed, and the other
  *    groups are not affected.
  * 3. The memory changes when a frame is built, in the order of the frames. Reads return only durable entries.
- * 4. Calls of `write` never overlap: the host has at most one in flight.
+ * 4. Calls of `write` for one group never overlap. The host has at most one in flight, and a replica that is being
+ *    loaded is not hosted yet.
  */
 import { ClosedError, CorruptionError } from '../../../base/errors.js'
+import { invariant } from '../../../raft/invariant.js'
 import { entryBytes } from '../../../raft/log.js'
 import type { Entry, PersistWork } from '../../../raft/types.js'
 import type { Pace } from '../leveldb/database.js'
@@ -71,6 +73,7 @@ export class LogStore {
     this.#logs = logs
     this.#marks = marks
     this.#losses = losses
+    pool.isReferenced = (segment) => logs.values().some(({ table }) => table.hasRecordIn(segment))
     const addStates = (frame: OpenFrame) => {
       for (const [group, log] of logs) addState(frame, group, log.state())
       for (const [group, reason] of [...marks, ...losses]) addState(frame, group, { kind: 'corrupt', reason })
@@ -126,8 +129,8 @@ export class LogStore {
 
   /** Creates the log of a group that has none. */
   async create(group: number, base: LogBase): Promise<LoadedLog> {
-    if (this.#logs.has(group) || this.#marks.has(group) || this.#losses.has(group))
-      throw new Error(`Group ${group} already has a log`)
+    const hasLog = this.#logs.has(group) || this.#marks.has(group) || this.#losses.has(group)
+    invariant(!hasLog, 'A new log must not replace a log or a corruption mark')
     await this.#replace(group, {
       kind: 'log',
       hardState: { term: 0, vote: null },
@@ -181,6 +184,19 @@ export class LogStore {
     return this.#logs.get(group)!.table
   }
 
+  /** Returns what a crash would leave of a group's log. Throws InvariantError while a write of it is in flight. */
+  durable(group: number): Pick<LoadedLog, 'hardState' | 'lastIndex'> {
+    const log = this.#logOf(group)
+    invariant(log.lastFrameId < this.position, 'A write of the log must be durable before a message relies on it')
+    return log
+  }
+
+  #logOf(group: number): GroupLog {
+    const log = this.#logs.get(group)
+    invariant(log !== undefined, 'A group must have a log while its replica uses it')
+    return log
+  }
+
   /**
    * Writes the work of several groups, at most one item per group. `onProgress` is called after each batch except the
    * last. After a rejection the contents of the disk are unknown, and every later write rejects too.
@@ -189,7 +205,7 @@ export class LogStore {
     for (const [number, batch] of splitIntoBatches(works).entries()) {
       if (number > 0) onProgress()
       await this.#writer.append((frame) => {
-        for (const work of batch) if (!this.#marks.has(work.group)) this.#logs.get(work.group)!.write(frame, work)
+        for (const work of batch) if (!this.#marks.has(work.group)) this.#logOf(work.group).write(frame, work)
       })
       this.#cleanIfDue()
     }

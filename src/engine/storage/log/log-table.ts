@@ -6,6 +6,7 @@
  * 1. First indexes increase strictly. A record's entries are valid up to the first index of the next record.
  * 2. `bytes` is the sum over all listed records, and each of them is counted in the `liveBytes` of its segment.
  */
+import { invariant } from '../../../raft/invariant.js'
 import type { RecordExtent } from './frames.js'
 import type { Segment } from './segment-pool.js'
 
@@ -56,7 +57,10 @@ export class LogTable {
   #assign(at: number, segment: Segment | null): void {
     const bytes = this.#sizes[at]! + directoryBytes
     const before = this.#segments[at]
-    if (before) before.liveBytes -= bytes
+    if (before) {
+      before.liveBytes -= bytes
+      invariant(before.liveBytes >= 0, 'A segment must not release more than its live records')
+    }
     if (segment) segment.liveBytes += bytes
     this.#segments[at] = segment
   }
@@ -97,6 +101,10 @@ export class LogTable {
   /** Yields the record that contains `index` and all later ones. The table must not change in the meantime. */
   *recordsFrom(index: number): Generator<StoredRecord> {
     for (let at = this.#position(index); at < this.#firstIndexes.length; at++) yield this.#record(at)
+  }
+
+  hasRecordIn(segment: Segment): boolean {
+    return this.#segments.includes(segment)
   }
 
   recordsIn(segment: Segment): StoredRecord[] {

@@ -4,6 +4,7 @@
  * Invariant: a segment is not reused while it is being read, and each record is verified before it is decoded.
  */
 import { CorruptionError } from '../../../base/errors.js'
+import { invariant } from '../../../raft/invariant.js'
 import type { Entry } from '../../../raft/types.js'
 import { bytesOf, isIntact } from './frames.js'
 import { decodeRunEntries } from './log-records.js'
@@ -36,7 +37,7 @@ export async function readEntries(
       for (const record of span) {
         if (!isIntact(bytes, record, start)) throw corruptRecord(group, record)
         // This record supersedes the entries that the previous one holds from its first index on.
-        found.length = Math.max(0, record.firstIndex - firstIndex)
+        found.splice(Math.max(0, record.firstIndex - firstIndex))
         // A view would keep the records of other groups in memory for as long as the entries are.
         const own = span.length === 1 ? bytes : Buffer.from(bytesOf(bytes, record, start))
         for (const entry of decodeRunEntries(own).entries)
@@ -46,6 +47,12 @@ export async function readEntries(
   } finally {
     for (const { segment } of records) if (segment !== null) segment.readers--
   }
+  // The records are intact, so a mismatch is a fault of the table that has listed them.
+  invariant(
+    found.length === Math.max(0, lastIndex - firstIndex + 1) &&
+      found.every(({ index }, at) => index === firstIndex + at),
+    'A read of the log must return exactly the entries that its table lists',
+  )
   return found
 }
 

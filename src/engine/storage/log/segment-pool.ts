@@ -10,6 +10,7 @@
  * 3. A file is durable, with its name and size, before it is offered for writing.
  */
 import { isOverQuota } from '../../../base/file-system-space.js'
+import { invariant } from '../../../raft/invariant.js'
 import { blockBytes, type LogEnvironment, type LogFile } from './log-files.js'
 
 /** A log's first file is this many times smaller than a full-grown one. Each next file is `growthFactor` larger. */
@@ -54,6 +55,8 @@ export class SegmentPool {
   #lastId = 0
   /** The file being written, or null before the first. */
   current: Segment | null = null
+  /** Whether a group's table lists a record in the file. The owner sets it, as a check on `Segment.liveBytes`. */
+  isReferenced: (segment: Segment) => boolean = () => false
   /** Creations and removals run one after the other. This promise never rejects. */
   #background: Promise<void> = Promise.resolve()
   /** Whether a successor of the current file has been started. There is one attempt, in case the disk is full. */
@@ -130,11 +133,19 @@ export class SegmentPool {
     if (this.#findReusable() === undefined) await this.#background
     const { space } = this.#environment
     const take = async () => {
-      this.current = this.#findReusable() ?? (await this.#create())
+      const segment = this.#findReusable() ?? (await this.#create())
+      this.assertUnused(segment)
+      this.current = segment
     }
     await (space === undefined || this.#findReusable() !== undefined ? take() : space.whenRoom(blockBytes, take))
     this.#hasPrepared = false
     return this.current!
+  }
+
+  /** Throws InvariantError if the log still needs a file that is about to be overwritten or deleted. */
+  assertUnused(segment: Segment): void {
+    invariant(segment.readers === 0, 'A segment must not be reused or deleted while it is being read')
+    invariant(!this.isReferenced(segment), 'A segment must not be reused or deleted while it holds live records')
   }
 
   /** Allocates the place of a frame, and waits for space if necessary. A failed write of a frame would be final. */
@@ -197,6 +208,7 @@ export class SegmentPool {
   }
 
   #remove(segment: Segment): void {
+    this.assertUnused(segment)
     this.#segments.delete(segment)
     this.#inBackground(async () => {
       await segment.file.close()

@@ -8,8 +8,10 @@
  * 3. The anchor names a segment before anything in it is acknowledged, and before an older segment is given up.
  */
 import { ClosedError } from '../../../base/errors.js'
+import { invariant } from '../../../raft/invariant.js'
 import type { Anchor } from './anchor.js'
 import { FrameWriter } from './frames.js'
+import { blockBytes } from './log-files.js'
 import type { Segment, SegmentPool } from './segment-pool.js'
 
 /** No segment has this many frames. */
@@ -64,6 +66,8 @@ export class SegmentWriter {
   #failure: { readonly error: unknown } | null = null
   /** The next frame starts a new segment if this one is still the newest. */
   #abandoned: Segment | null = null
+  /** A frame has been started and is not durable: it is in flight, or has failed. */
+  #hasOpenFrame = false
   #isClosed = false
   #position: number
 
@@ -134,6 +138,7 @@ export class SegmentWriter {
       while (this.#requests.length > 0) {
         if (this.#end === null || this.#end.segment === this.#abandoned || pool.isFull(this.#end.position))
           await this.#startSegment()
+        invariant(this.#anchor.segment === this.#end!.number, 'The anchor must name a segment before it takes writes')
         requests = this.#requests
         this.#requests = []
         await this.#writeFrame((frame) => {
@@ -161,10 +166,15 @@ export class SegmentWriter {
 
   async #writeFrame(encode: (frame: OpenFrame) => void): Promise<void> {
     const { segment, number, frames, position, lastGroups } = this.#end!
+    invariant(!this.#hasOpenFrame, 'A frame must not be started before the previous one is durable')
+    invariant(frames < frameIdsPerSegment, 'A frame must not take an id of the next segment')
+    this.#hasOpenFrame = true
     const records = this.#frame
     records.begin(this.#anchor.salt, { segment: number, ordinal: frames }, position, lastGroups)
     encode({ id: number * frameIdsPerSegment + frames, segment, records })
     const bytes = records.finish()
+    // A write that began inside a block could tear the acknowledged frame before it.
+    invariant(bytes.length % blockBytes === 0, 'A frame must fill whole blocks')
     if (position + bytes.length > segment.bytes)
       await this.#options.pool.extend(segment, position, position + bytes.length)
     try {
@@ -173,6 +183,7 @@ export class SegmentWriter {
       await this.#options.pool.repeatWithinQuota(error, segment, bytes, position)
     }
     this.#end = { segment, number, frames: frames + 1, position: position + bytes.length, lastGroups: records.groups }
+    this.#hasOpenFrame = false
     segment.bytes = Math.max(segment.bytes, this.#end.position)
   }
 

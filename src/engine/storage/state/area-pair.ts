@@ -5,12 +5,14 @@
  * Invariants:
  * 1. The standby area is empty when staging begins.
  * 2. The pointer moves only after the whole Raft snapshot is durable, and only if it has the expected applied index.
+ * 3. The area that the stored pointer names is never cleared.
  */
 
 import { fromLatin1 } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
+import { invariant } from '../../../raft/invariant.js'
 import { type Database, readPage } from '../leveldb/database.js'
 import { AreaWriter } from './area-writer.js'
 import { type Area, areaPrefix, clearArea, readCurrentArea, setCurrentArea } from './state-area.js'
@@ -35,6 +37,8 @@ export class AreaPair {
   #prefix: string
   #clearing: Promise<void> | null = null
   #staging: AreaWriter | null = null
+  /** What the standby area holds. Once it is `committed`, the stored pointer names it, although reads do not yet. */
+  #contents: 'garbage' | 'staged' | 'committed' = 'garbage'
   #isClosed = false
 
   /**
@@ -98,10 +102,12 @@ export class AreaPair {
     )
   }
 
-  #clear(pauseMs: number): Promise<void> {
+  async #clear(pauseMs: number): Promise<void> {
+    invariant(this.#contents !== 'committed', 'The area that holds the state must not be cleared')
+    this.#contents = 'garbage'
     const { database, group, runtime } = this.#options
     const pace = () => pause(runtime, pauseMs).then(() => !this.#isClosed)
-    return clearArea(database, group, this.#standby, pace)
+    await clearArea(database, group, this.#standby, pace)
   }
 
   /** Clears the standby area for a new Raft snapshot. Rejects with ClosedError after `close`. */
@@ -110,12 +116,18 @@ export class AreaPair {
     await this.#clearing
     await this.#reportFailure(this.#clear(0))
     if (this.#isClosed) throw new ClosedError('The state store is closed')
+    this.#contents = 'staged'
   }
 
   /** Adds records in the transfer form to the standby area. Some stay buffered until `commitStaged`. */
   stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
+    this.#assertStaging()
     this.#staging ??= new AreaWriter(this.#options.database, this.#standbyPrefix)
     return this.#reportFailure(this.#staging.add(records))
+  }
+
+  #assertStaging(): void {
+    invariant(this.#contents === 'staged', 'A Raft snapshot needs an area that was cleared for it, and not since')
   }
 
   /** Discards the staged records that are still buffered. */
@@ -133,6 +145,8 @@ export class AreaPair {
     this.#staging = null
     if (readApplied(database, this.#standbyPrefix) !== index)
       throw new CorruptionError(`The staged Raft snapshot of group ${group} is not a state at index ${index}`)
+    this.#assertStaging()
+    this.#contents = 'committed'
     const batch = new RecordBatch(database.batch())
     batch.put(this.#standbyPrefix + originKey, origin)
     setCurrentArea(batch, group, this.#standby)
@@ -144,6 +158,8 @@ export class AreaPair {
    * step.
    */
   swap(): void {
+    invariant(this.#contents === 'committed', 'Reads must not switch to an area before its Raft snapshot is committed')
+    this.#contents = 'garbage'
     this.#use(this.#standby)
   }
 

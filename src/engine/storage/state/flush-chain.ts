@@ -23,6 +23,7 @@ export const afterLinks = '\xff\xffg'
 
 class FlushLink implements StateRecord {
   readonly sizeBytes = 16
+  readonly isShared = true
 
   encode(): void {}
 }

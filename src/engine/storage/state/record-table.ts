@@ -17,6 +17,7 @@
  */
 import type { Writer } from '../../../base/codec.js'
 import { type RangeOptions, SortedBag } from '../../../base/sorted-keys.js'
+import { invariant } from '../../../raft/invariant.js'
 
 /** The value that the state holds under a key. It is encoded only when it is flushed. */
 export interface StateRecord {
@@ -25,6 +26,8 @@ export interface StateRecord {
   readonly sizeBytes: number
   /** The record is rarely read again, so it is evicted as soon as it has been flushed. */
   readonly isRarelyRead?: boolean
+  /** The record has no contents, so one object stands for all records of its type. */
+  readonly isShared?: boolean
 }
 
 export interface KeyedRecord {
@@ -142,6 +145,11 @@ export class RecordTable {
     const deltaBytes = bytes - slot.bytes
     this.#bytes += deltaBytes
     if (this.#isFrozen(slot)) slot.frozen = slot.record
+    // Whoever stores the same object again has changed it in place, or will.
+    invariant(
+      record !== slot.frozen || record === null || record.isShared === true,
+      'A record that is being flushed must be copied before it changes',
+    )
     slot.record = record
     slot.bytes = bytes
     if (slot.generation === this.#generation) {
@@ -216,6 +224,7 @@ export class RecordTable {
    * that they hold now.
    */
   freeze(): readonly Slot[] {
+    invariant(this.#frozen === null, 'A flush must not start before the previous one is durable')
     this.#frozen = this.#dirty
     this.#generation++
     this.#dirty = new SortedBag<TableSlot>(keyOf)

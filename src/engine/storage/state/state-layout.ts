@@ -25,7 +25,7 @@ export const valuePrefix = '\xff\xffv'
 export const valuesEnd = '\xff\xffw'
 
 /** An index entry's key holds all its information, so its value is empty. */
-export const indexEntry: StateRecord = { encode: () => {}, sizeBytes: 0, isRarelyRead: true }
+export const indexEntry: StateRecord = { encode: () => {}, sizeBytes: 0, isRarelyRead: true, isShared: true }
 
 export function isIndexKey(key: string): boolean {
   return key.charCodeAt(2) === indexType

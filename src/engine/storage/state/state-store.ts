@@ -42,7 +42,7 @@ const bytesPerSlice = 256 * 1024
  */
 const largeRecordBytes = 4096
 
-/** Ends a flush that waits for disk space, and has written nothing. */
+/** Ends a flush that has written nothing. */
 class FlushWithdrawn extends Error {}
 
 /** The owner of a state store. It provides the store's inputs and receives its events. */
@@ -359,19 +359,21 @@ export class StateStore {
 
   #startFlush(): void {
     this.#hasLocalChanges = false
+    let slots: readonly Slot[]
     try {
       this.#options.owner.beforeFlush()
+      slots = this.#table.freeze()
     } catch (error) {
       return this.#fail(error)
     }
     this.#progress = Promise.withResolvers()
-    this.#flushing = this.#flush(this.#table.freeze(), this.#appliedIndex).then(
+    this.#flushing = this.#flush(slots, this.#appliedIndex).then(
       () => this.#finishFlush(),
       (error: unknown) => {
         this.#flushing = null
         this.#endProgress()
         if (!(error instanceof FlushWithdrawn)) this.#fail(error)
-        else if (this.#options.owner.onReverted !== undefined) this.#revert()
+        else if (this.#options.owner.onReverted !== undefined && !this.#failed) this.#revert()
       },
     )
   }
@@ -435,7 +437,10 @@ export class StateStore {
       await (this.#isUrgent ? yieldTick(this.#options.runtime) : pace())
     }
     batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
+    // The failure may have changed a frozen record before it was encoded.
+    if (this.#failed) throw new FlushWithdrawn('The changes have been discarded')
     this.assertLogged(appliedIndex)
+    invariant(prefix === this.#areas.prefix, 'A flush must go to the area that holds the state')
     await batch.write(() => this.#whileFlushWaits())
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
@@ -451,7 +456,7 @@ export class StateStore {
     return this.#closed || this.#unflushedBytes > this.#options.flushBytes / 2
   }
 
-  /** Prevents all further flushes, because the changes in memory must not be stored. */
+  /** Prevents all flushes that are not being written yet, because the changes in memory must not be stored. */
   discardChanges(): void {
     this.#failed = true
   }

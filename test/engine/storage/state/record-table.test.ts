@@ -66,6 +66,8 @@ describe('RecordTable', () => {
         const slot = table.find(key)
         expect(slot !== undefined && table.isMutable(slot)).to.equal(active.get(key) != null)
       } else if (choice === 17 && frozen.size === 0) {
+        // The previous flush may have been empty.
+        table.thaw()
         slots = table.freeze()
         frozen = active
         active = new Map()

@@ -163,7 +163,7 @@ describe('StateStore', () => {
             del: (key) => batch.del(key),
             write: (options) => {
               const written = batch.write(options)
-              onWrite()
+              queueMicrotask(onWrite)
               return written
             },
           }
