@@ -25,6 +25,7 @@
 
 import { inspect, types } from 'node:util'
 import type { ErrorCode } from './error-codes.js'
+import { type NamedOption, optionsNamedIn } from './message-text.js'
 
 /** Options that the constructor of every quorate error accepts. */
 export interface QuorateErrorOptions {
@@ -61,6 +62,14 @@ export class QuorateError extends Error {
     this.name = new.target.name
     this.code = code
     this.retryable = retryable
+  }
+
+  /**
+   * The options and arguments that the message names in backticks, in its order. A program that has names of its own
+   * for them, such as flags, can look them up and show them beside the message.
+   */
+  get namedOptions(): readonly NamedOption[] {
+    return optionsNamedIn(this.message)
   }
 
   static {

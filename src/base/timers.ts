@@ -52,13 +52,13 @@ export function checkTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers):
   for (const [name, value] of Object.entries({ electionTimeoutMs, heartbeatIntervalMs })) {
     if (typeof value !== 'number' || !(value > 0 && value <= maxTimerMs)) {
       throw new InvalidArgumentError(
-        `Expected ${name} to be a positive number of milliseconds up to ${maxTimerMs}, got ${JSON.stringify(value)}`,
+        `Expected \`${name}\` to be a positive number of milliseconds up to ${maxTimerMs}, got ${JSON.stringify(value)}`,
       )
     }
   }
   if (heartbeatIntervalMs * 2 > electionTimeoutMs) {
     throw new InvalidArgumentError(
-      `electionTimeoutMs must be at least twice heartbeatIntervalMs, so that one lost heartbeat does not start an election; got ${electionTimeoutMs} and ${heartbeatIntervalMs}`,
+      `\`electionTimeoutMs\` must be at least twice \`heartbeatIntervalMs\`, so that one lost heartbeat does not start an election; got ${electionTimeoutMs} and ${heartbeatIntervalMs}`,
     )
   }
 }

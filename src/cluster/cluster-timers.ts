@@ -69,7 +69,7 @@ export class ClusterTimers implements Timers {
 }
 
 function formatTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers): string {
-  return `electionTimeoutMs ${electionTimeoutMs}, heartbeatIntervalMs ${heartbeatIntervalMs}`
+  return `\`electionTimeoutMs\` ${electionTimeoutMs}, \`heartbeatIntervalMs\` ${heartbeatIntervalMs}`
 }
 
 function isSame(a: Timers, b: Timers): boolean {

@@ -7,7 +7,7 @@
 
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LocksOptions } from '../lock/index.js'
 import { transportHelp } from '../node/environment/setting-table.js'
@@ -16,6 +16,7 @@ import type { Node } from '../node/node.js'
 import type { LocalOptions } from '../node/options.js'
 import type { Limits } from '../protocol/limits.js'
 import type { Store } from '../view/store.js'
+import { withFlagHint } from './flag-hints.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
 export const clusterOptions = {
@@ -54,15 +55,10 @@ export async function openClient(
     throw new InvalidArgumentError(
       `Expected ${source} to be addresses such as 127.0.0.1:7001, got "${invalid}": other addresses need --transport`,
     )
-  const warn = (line: string) => process.emitWarning(line)
+  const warn = (line: string) => process.emitWarning(withFlagHint(line, clusterOptions))
   const transport = await ConfiguredTransport.load(read, { role: 'client', info: () => {}, warn })
   const clusterId = read.text('cluster-id')
-  try {
-    return await transport.openNode({ role: 'client', seeds, clusterId, locks, limits, openTimeoutMs: timeoutMs })
-  } catch (error) {
-    if (error instanceof QuorateError) error.message = error.message.replace('`clusterId`', 'QUORATE_CLUSTER_ID')
-    throw error
-  }
+  return transport.openNode({ role: 'client', seeds, clusterId, locks, limits, openTimeoutMs: timeoutMs })
 }
 
 export async function withClient<Result>(

@@ -3,16 +3,16 @@
  *
  * Invariants:
  * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line
- *    without control characters, which names the command's flags in place of the library's options.
+ *    without control characters, which adds the command's flags to the library's options that it names.
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
  *    that program's code, and `check` exits with 3 if corruption remains.
  */
 import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
-import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
+import { InvalidArgumentError, isError, messageOf, QuorateError } from '../base/errors.js'
 import { oneLine, printable } from '../base/printable.js'
 import { release } from '../base/protocol.js'
 import { checkVariables } from '../node/environment/variable-checks.js'
-import { withFlags } from './flag-names.js'
+import { flagHint } from './flag-hints.js'
 import { Stopped } from './interruption.js'
 import { type CliOptions, valueSeparator } from './options.js'
 
@@ -79,7 +79,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
     if (error instanceof Stopped) throw error
     const isUsageError = error instanceof InvalidArgumentError
     const hint = isUsageError ? `; see quorate ${name} --help` : ''
-    output.error(`quorate ${name}: ${withFlags(describeError(error), command.options)}${hint}`)
+    output.error(`quorate ${name}: ${describeError(error, command.options)}${hint}`)
     return isUsageError ? 2 : 1
   }
 }
@@ -105,14 +105,15 @@ function parse(command: Command, argv: readonly string[]) {
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
 }
 
-/** Formats any thrown value on one line, with its code. */
-export function describeError(error: unknown): string {
+/** Formats any thrown value on one line, with those of `flags` that it concerns, and with its code. */
+export function describeError(error: unknown, flags: object = {}): string {
   if (!isError(error)) return oneLine(typeof error === 'string' ? error : inspect(error))
   const { code, errors } = error as { code?: unknown; errors?: unknown }
   // An AggregateError often has no message of its own.
-  const text =
-    String(error.message) || (Array.isArray(errors) ? errors.map(describeError).join('; ') : '') || error.name
-  return oneLine(typeof code === 'string' && !text.includes(code) ? `${text} (${code})` : text)
+  const members = Array.isArray(errors) ? errors.map((each) => describeError(each, flags)) : []
+  const hint = error instanceof QuorateError ? flagHint(error.namedOptions, flags) : ''
+  const text = String(error.message) || members.join('; ') || error.name
+  return oneLine(typeof code === 'string' && !text.includes(code) ? `${text}${hint} (${code})` : text + hint)
 }
 
 function describeAll(commands: Commands): string {

@@ -4,7 +4,7 @@
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { FolderInspection } from '../cluster/recovery.js'
 import { clusterOptions, withClient } from './client.js'
@@ -14,12 +14,6 @@ import { describeAtomicity, exitCodeWithLosses } from './salvage.js'
 
 function departureOf(cliOptions: CliOptions) {
   return { ...timeoutOf(cliOptions), force: cliOptions['force'] !== undefined }
-}
-
-/** Rethrows an error. A refusal then names the flag in place of the option. */
-function nameForceFlag(error: unknown): never {
-  if (!(error instanceof RefusedError) || error.code !== 'QUORUM_AT_RISK') throw error
-  throw new RefusedError(error.code, error.message.replace('`force: true`', '--force'))
 }
 
 export const safeToStop: Command = {
@@ -56,7 +50,7 @@ export const drain: Command = {
   examples: ['quorate drain c --seeds 127.0.0.1:7001'],
   run: ([id], cliOptions) =>
     withClient(cliOptions, async ({ cluster }) => {
-      await cluster.drain(id!, departureOf(cliOptions)).catch(nameForceFlag)
+      await cluster.drain(id!, departureOf(cliOptions))
       return `node ${id} is draining; it holds no data once quorate status shows it as drained`
     }),
 }
@@ -89,7 +83,7 @@ export const removeNode: Command = {
     withClient(cliOptions, async ({ cluster }) => {
       const ids = cluster.nodes().map((node) => node.id)
       // The call is made in any case, because the seed's list of nodes may be stale.
-      await cluster.remove(id!, departureOf(cliOptions)).catch(nameForceFlag)
+      await cluster.remove(id!, departureOf(cliOptions))
       if (ids.includes(id!)) return `node ${id} was removed`
       return `node ${id} is not in the cluster, whose nodes are ${ids.join(', ')}`
     }),

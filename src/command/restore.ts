@@ -20,7 +20,7 @@ import { encryptionIn } from '../node/environment/archive-key.js'
 import { describeBackup, describeKey, refuseTerminal } from './backup.js'
 import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from './client.js'
 import type { Command, Output } from './command.js'
-import { withFlags } from './flag-names.js'
+import { withFlagHint } from './flag-hints.js'
 import { interruptible } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
 import { countOf, warn } from './terminal.js'
@@ -145,7 +145,7 @@ async function verifyAll({ from, ...options }: RestoreSource, print: Output['out
     if (parent) await print(`  began from ${parent.timeline} as of ${formatDateMs(parent.atMs)}`)
     for (const { fromMs, toMs, points } of periods)
       await print(`  restorable from ${formatDateMs(fromMs)} to ${formatDateMs(toMs)}: ${countOf(points, 'point')}`)
-    for (const problem of problems) await print(`  problem: ${printable(withFlags(problem, archiveOptions))}`)
+    for (const problem of problems) await print(`  problem: ${printable(withFlagHint(problem, archiveOptions))}`)
   }
   const { length } = reports.flatMap(({ problems }) => problems)
   if (length > 0) throw new CorruptionError(`${from} has ${countOf(length, 'problem')}`, 'BAD_BACKUP')

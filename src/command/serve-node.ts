@@ -23,7 +23,7 @@ import { isDiskStall } from '../node/lifecycle.js'
 import type { Node } from '../node/node.js'
 import { stopEngines } from '../node/thread/engine-thread.js'
 import type { Logger } from '../status/notices.js'
-import { withFlags } from './flag-names.js'
+import { withFlagHint } from './flag-hints.js'
 import { availableSignals, Stopped } from './interruption.js'
 import type { CliOptions } from './options.js'
 
@@ -31,10 +31,13 @@ const stopSignals = availableSignals('SIGTERM', 'SIGINT', 'SIGHUP', 'SIGBREAK')
 /** How often a node that is not ready yet checks whether it has a new reason to log. */
 const waitingReportMs = 1000
 const logFlushMs = 1000
+/** It tells the library's lines from an application's, which this log does not have. */
+const libraryPrefix = 'quorate '
 
 function log(level: keyof Logger, line: string): void {
   const time = new Date(systemRuntime.wallClockMs()).toISOString()
-  process.stderr.write(`${time} ${level.padEnd(5)} ${oneLine(withFlagNames(line.replace(/^quorate /, '')))}\n`)
+  const text = line.startsWith(libraryPrefix) ? line.slice(libraryPrefix.length) : line
+  process.stderr.write(`${time} ${level.padEnd(5)} ${oneLine(withFlagHint(text, serveOptions))}\n`)
 }
 
 const logger: Logger = {
@@ -53,7 +56,6 @@ export async function serveNode(cliOptions: CliOptions): Promise<void> {
   } catch (error) {
     if (isDiskStall(error)) await killProcess(error.message)
     if (error instanceof Stopped) await abandonOpening()
-    if (error instanceof QuorateError) error.message = withFlagNames(error.message)
     throw error
   }
 }
@@ -74,14 +76,14 @@ async function killProcess(reason: string): Promise<never> {
 }
 
 async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
-  const transport = await ConfiguredTransport.load(new SettingReader(cliOptions, process.env), {
-    ...logger,
-    role: 'member',
-  })
+  const read = new SettingReader(cliOptions, process.env)
+  const transport = await ConfiguredTransport.load(read, { ...logger, role: 'member' })
   const settings = settingsOf(cliOptions, process.env, transport.isAuthenticated)
   const options = { ...settings.node, logger }
   const report = (text: string) => log('info', `node ${options.id}: ${text}`)
-  const opening = withStatusServer(settings.http, options, () => transport.openNode(options, settings.tcp))
+  const opening = withStatusServer(settings.http, read.label('http'), options, () =>
+    transport.openNode(options, settings.tcp),
+  )
   // Opening cannot be aborted. `Stopped` ends the process, which a data directory survives at any moment.
   const { store: node, url } = await unlessAborted(opening, signal)
   report(`started at ${transport.address}, with its data in ${resolve(options.location)}`)
@@ -126,23 +128,4 @@ function failureOf(node: Node): Promise<never> {
       if (node.status().failureScope === 'node') reject(error)
     }),
   )
-}
-
-/** The options inside `archive` and `restoreFrom`, as their flags name them. */
-const flattenedNames: Readonly<Record<string, string>> = {
-  at: 'restoreAt',
-  cluster: 'restoreCluster',
-  retentionMs: 'archiveRetentionMs',
-  intervalMs: 'archiveIntervalMs',
-}
-
-/** Replaces the names of options in a message of the library with those of the flags. */
-function withFlagNames(message: string): string {
-  const named = message
-    .replaceAll('`secret`', 'QUORATE_SECRET')
-    .replaceAll('`clients`', 'QUORATE_CLIENTS_FILE')
-    .replaceAll('`tls`', 'QUORATE_TLS_*')
-    .replace(/`(at|cluster|retentionMs|intervalMs)(?=[`:])/g, (_, name: string) => `\`${flattenedNames[name]}`)
-    .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
-  return withFlags(named, serveOptions)
 }

@@ -19,6 +19,7 @@ import { checkDestination } from '../backup/backup.js'
 import { isDirectory, lockForReading } from '../backup/salvage/source-directory.js'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import { isDiskFull } from '../base/file-system-space.js'
+import { appendToMessage } from '../base/message-text.js'
 import { ballastName, realPathOf } from '../base/owned-paths.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
@@ -109,7 +110,7 @@ async function mergeCopies(
       } catch (error) {
         // Other errors, such as a full disk, do concern the copy.
         if (error instanceof CorruptionError || error instanceof RefusedError)
-          error.message = error.message.replaceAll(copy, () => location)
+          appendToMessage(error, ` (${copy} is a temporary copy of ${location})`)
         if (!isDamage(error)) throw error
         unreadable.push({ location, group: null, reason: error.message })
       }

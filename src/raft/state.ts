@@ -200,7 +200,7 @@ function checkOptions(options: RaftOptions): void {
     throw new InvalidArgumentError(`maxTailBytes must be 0 or greater, got ${options.maxTailBytes}`)
   if (options.heartbeatIntervalMs * 2 > options.electionTimeoutMs) {
     throw new InvalidArgumentError(
-      `electionTimeoutMs must be at least twice heartbeatIntervalMs, so that one lost heartbeat does not start an election; got ${options.electionTimeoutMs} and ${options.heartbeatIntervalMs}`,
+      `\`electionTimeoutMs\` must be at least twice \`heartbeatIntervalMs\`, so that one lost heartbeat does not start an election; got ${options.electionTimeoutMs} and ${options.heartbeatIntervalMs}`,
     )
   }
   if (!Number.isFinite(options.nowMs))

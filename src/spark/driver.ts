@@ -102,7 +102,7 @@ export class Driver {
     const own = decodeFailure(cause.message)
     if (own !== undefined) return own
     // What java/NodeTask.java has to say comes after Spark's own account of the failed task.
-    let message = cause.message.split('\n', 1)[0]!.replace(/^.*java\.lang\.RuntimeException: /, '')
+    let message = /^(?:.*java\.lang\.RuntimeException: )?(.*)/.exec(cause.message)![1]!
     // When Spark gives up, as on a master that does not answer, only its log has the reason.
     if (/SparkContext|MetricsSystem/.test(message))
       message = / ERROR \w+: (.*)/.exec(await this.#readLog())?.[1] ?? message

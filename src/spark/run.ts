@@ -13,6 +13,7 @@ import { type FileHandle, mkdir, open, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
+import { withSentence } from '../base/message-text.js'
 import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { whenAborted } from '../base/signals.js'
 import { originOf } from '../base/urls.js'
@@ -89,7 +90,7 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
     if (signal.aborted || error instanceof InvalidArgumentError || error instanceof OutputExistsError) throw error
     keepsLog = true
     const code = error instanceof QuorateError ? error.code : 'OUTPUT_FAILED'
-    const message = `${messageOf(error).replace(/\.$/, '')}. Spark's log is in ${logPath}`
+    const message = withSentence(messageOf(error), `Spark's log is in ${logPath}`)
     throw new JobFailedError(code, message, jobId, {}, { cause: error })
   } finally {
     stopListening()

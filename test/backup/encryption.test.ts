@@ -244,7 +244,7 @@ describe('the key of a backup', () => {
     )
     expect(out, error).to.match(new RegExp(`^${lines.join('\n')}\n$`))
     expect(error).to.match(
-      new RegExp(`--unencrypted.*is unencrypted.*${keyId}: give that key in QUORATE_ARCHIVE_KEY`, 's'),
+      new RegExp(`--unencrypted.*is unencrypted.*${keyId}: give that key in .* QUORATE_ARCHIVE_KEY`, 's'),
     )
   })
 })

@@ -294,8 +294,8 @@ describe('quorate restore --prefix', () => {
     for (const [line, message] of [
       [`--at ${at} --dry-run`, '--dry-run applies only together with --prefix'],
       [`--at ${at} --prefix orders/ --range {"from":1}`, 'Expected --range to be a JSON object'],
-      [range, 'Expected --at'],
-      [`--at ${at} ${range}`, 'pass --reset-indexes'],
+      [range, '[command line: --at]'],
+      [`--at ${at} ${range}`, '[command line: --reset-indexes]'],
     ] as const)
       expect((await run(line)).error).to.include(message)
     const { code, out, error } = await run(`--at ${at} ${range} --reset-indexes`)

@@ -53,7 +53,9 @@ describe('quorate run aggregate', () => {
         error: '',
       })
       expect(failed.error).to.include('bad.csv:4: "N/A;b"')
-      expect(failed.error).to.include(`The file was read as CSV with --separator ';', --header-line 2, --quote '"'`)
+      expect(failed.error)
+        .to.include('The file was read as CSV with')
+        .and.include(`--separator ';', --header-line 2, --quote '"'`)
     }))
 
   it('refuses wrong flags before it reads anything', async () => {
@@ -62,16 +64,16 @@ describe('quorate run aggregate', () => {
       'run count-by city a.csv --top 3': '--top applies only to the job aggregate',
       'run own a.csv --seeds 127.0.0.1:1 --decimal ,': '--decimal applies only to the job aggregate',
       'run aggregate a.csv --count --params {}': 'does not take --params',
-      'run aggregate a.csv --by a,,b': 'Expected --by to name a column',
-      'run aggregate a.csv --order count': '--order ranks the groups for --top',
-      'run aggregate a.csv --sum n --top 1 --order n': 'Expected --order to be one of "sum_n"',
-      'run aggregate a.csv --where a=1&b=2': 'Expected --where to be one comparison',
-      'run aggregate a.csv --where a>1,200': '"1,200" in --where',
+      'run aggregate a.csv --by a,,b': /Expected `by` to name a column.* \[command line: --by\]/,
+      'run aggregate a.csv --order count': /`order` ranks the groups for `top`.* \[command line: --order, --top\]/,
+      'run aggregate a.csv --sum n --top 1 --order n': /Expected `order` to be one of "sum_n".* --order\]/,
+      'run aggregate a.csv --where a=1&b=2': /Expected `where` to be one comparison.* --where\]/,
+      'run aggregate a.csv --where a>1,200': /"1,200" in `where`.* --where\]/,
       'run aggregate a.csv --where a=DE,FR': 'looks like a list',
-      'run aggregate a.csv --decimal ;': 'Expected --decimal',
+      'run aggregate a.csv --decimal ;': /Expected `decimal`.* --decimal\]/,
       'run aggregate a.csv --count --reducers 2': 'name a directory with --out',
-      'run sort a.txt --format csv': 'remove --format csv',
-      'run sort a.txt --separator ab': 'Expected --separator',
+      'run sort a.txt --format csv': /remove `format: 'csv'` \[command line: --format csv\]/,
+      'run sort a.txt --separator ab': /Expected `separator`.* --separator\]/,
       'run sort a.txt --seeds 127.0.0.1:1 --workers 2': '--workers has no effect on a cluster',
       'run sort a.txt --seeds 127.0.0.1:1 --task-heap 1G': '--task-heap has no effect on a cluster',
       'map aggregate': 'use quorate run aggregate',
@@ -80,7 +82,8 @@ describe('quorate run aggregate', () => {
       const said: string[] = []
       const output = { out: () => expect.fail(words), error: (line: string) => said.push(line) }
       expect(await runCommand(commands, words.split(' '), output), words).to.equal(2)
-      expect(said.join()).to.include(why)
+      if (typeof why === 'string') expect(said.join()).to.include(why)
+      else expect(said.join()).to.match(why)
     }
   })
 })

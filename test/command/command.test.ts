@@ -89,7 +89,7 @@ describe('npx quorate', () => {
       const refused = await ask('remove-node', 'n2')
       expect(refused).to.include({ code: 1, out: '' })
       expect(refused.error).to.match(
-        /^quorate remove-node: [^\n]+ n3 is unreachable[^\n]+ --force \(QUORUM_AT_RISK\)\n$/,
+        /^quorate remove-node: [^\n]+ n3 is unreachable[^\n]+ --force\] \(QUORUM_AT_RISK\)\n$/,
       )
       expect(await ask('remove-node', 'n3', '--force')).to.deep.equal({
         code: 0,

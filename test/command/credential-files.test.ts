@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { CredentialReloader } from '../../src/node/environment/credential-reloader.js'
+import { withVariableHint } from '../../src/node/environment/option-settings.js'
 import { settingsOf } from '../../src/node/environment/settings.js'
 import type { TcpSecurity } from '../../src/transport/tcp/credentials.js'
 import type { TcpOptions } from '../../src/transport/tcp.js'
@@ -38,11 +39,12 @@ describe('the credential files', () => {
   async function open(files: Files, variables: NodeJS.ProcessEnv = {}, options: TcpOptions = {}) {
     await write(files)
     const paths = Object.fromEntries(Object.keys(files).map((name) => [`QUORATE_${name}`, join(directory, name)]))
+    const environment = { ...paths, ...variables }
     const reloader = await CredentialReloader.load({
-      environment: { ...paths, ...variables },
+      environment,
       role: 'member',
       info: () => {},
-      warn: (line) => warnings.push(line),
+      warn: (line) => warnings.push(withVariableHint(line, environment)),
       runtime: { ...systemRuntime, nowMs: () => aheadMs, wallClockMs: () => Date.now() + aheadMs },
     })
     const transport = reloader.createTransport(options)
@@ -97,7 +99,7 @@ describe('the credential files', () => {
     const cases: [Files, RegExp][] = [
       [{ SECRET_FILE: null }, /QUORATE_SECRET_FILE cannot be read: ENOENT/],
       [{ SECRET_FILE: '\uFEFF\r\n' }, /holds no secret/],
-      [{ SECRET_FILE: next.slice(0, 20) }, /a secret in QUORATE_SECRET_FILE to have at least 32/],
+      [{ SECRET_FILE: next.slice(0, 20) }, /`secret` to have at least 32.* QUORATE_SECRET_FILE\]/],
       [{ SECRET_FILE: `${next}\n${current.slice(0, 36)}` }, /truncated/],
       [{ SECRET_FILE: `${next}\n#${current}` }, /Line 2/],
       [{ SECRET_FILE: 'Error: the vault is sealed, try again later' }, /Line 1/],
@@ -109,7 +111,7 @@ describe('the credential files', () => {
       [{ CLIENTS_FILE: `["${shop}"]` }, /entry 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","readonly":true}]` }, /entry 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","prefix":null}]` }, /entry 1/],
-      [{ CLIENTS_FILE: `[{"secret":"${current}"}]` }, /QUORATE_CLIENTS_FILE to be unique/],
+      [{ CLIENTS_FILE: `[{"secret":"${current}"}]` }, /`clients` to be unique.* QUORATE_CLIENTS_FILE\]/],
     ]
     for (const [files, message] of cases) {
       expect(await change(files), String(message)).to.equal(undefined)
@@ -125,7 +127,7 @@ describe('the credential files', () => {
       .to.include('ENOENT')
       .and.not.include('hush')
     expect(String(await failureOf(open({ CLIENTS_FILE: `[{"secret":"${shop}"}]` })))).to.include(
-      'requires QUORATE_SECRET',
+      '`clients` requires `secret`',
     )
   })
 
@@ -175,9 +177,12 @@ describe('the credential files', () => {
       const change = await open(tlsFiles(authority.issue('node:a')))
       const renewed = authority.issue('node:a')
       const cases: [Files, RegExp][] = [
-        [{ TLS_CERT: renewed.cert.slice(0, 200) }, /QUORATE_TLS_CERT has no END line/],
-        [{ TLS_CERT: renewed.cert }, /QUORATE_TLS_KEY does not match/],
-        [tlsFiles({ ...renewed, ca: other.certificate }), /No authority in QUORATE_TLS_CA/],
+        [{ TLS_CERT: renewed.cert.slice(0, 200) }, /`tls.cert` has no END line.* QUORATE_TLS_CERT\]/],
+        [{ TLS_CERT: renewed.cert }, /`tls.key` does not match.* QUORATE_TLS_KEY, QUORATE_TLS_CERT\]/],
+        [
+          tlsFiles({ ...renewed, ca: other.certificate }),
+          /No authority in `tls.ca`.* QUORATE_TLS_CA, QUORATE_TLS_CERT\]/,
+        ],
         [tlsFiles(authority.issue('node:b')), /is for "node:b"/],
         [tlsFiles(authority.issue('node:a', { days: -1 })), /valid only from/],
         [tlsFiles(authority.issue('node:a', { fromDays: 0.25 })), /valid only from/],

@@ -55,7 +55,7 @@ describe('a record that is too large for the heap', function () {
   it('fails a job with a remedy that works, unless it is skipped', async () => {
     const text = `${good}\n{"k":"a","v":${manyObjects}}\n`
     const job = (flags: string) => run(text, `mv in in.jsonl; quorate run count-by k in.jsonl ${flags}`)
-    expectRefused(await job(''), /in.jsonl:2: .*too large.*raise --task-heap/)
+    expectRefused(await job(''), /in.jsonl:2: .*too large.*raise `taskHeapBytes`.* \[command line: --task-heap\]/)
     expectSkipped(await job('--task-heap 256M'), 'a\t2\n')
     expectSkipped(await job('--task-heap 32M --skip-bad-records 1'), 'a\t1\n', /in.jsonl:2: .*heap of 32 MiB/)
   })

@@ -166,7 +166,9 @@ describe('quorate recover --to', () => {
       expect(merged.out).to.match(/^(group \d: from node [ab], .*; a majority survived\n){2}all: 200 entries/)
       const refused = await recover(site, 'a --to half')
       expect(refused.code).to.equal(1)
-      expect(refused.error).to.match(/32 of the 64 shards \(group \d was on b\).* --accept-lost-groups \(GROUPS_LOST\)/)
+      expect(refused.error).to.match(
+        /32 of the 64 shards \(group \d was on b\).* --accept-lost-groups\] \(GROUPS_LOST\)/,
+      )
       const accepted = await recover(site, 'a --to half --accept-lost-groups --json')
       expect(accepted.code).to.equal(3)
       expect(JSON.parse(accepted.out).lostShards).to.have.length(32)
@@ -208,7 +210,7 @@ describe('quorate recover --to', () => {
       await rm(join(state, 'CURRENT'))
       const [skipped] = (await merge('directory', locations)).skipped
       expect(skipped).to.include({ location, group: null })
-      expect(skipped!.reason).to.include(state)
+      expect(skipped!.reason).to.include('/state').and.include(`is a temporary copy of ${location})`)
       for (const name of ['replica', 'directory'])
         expect(await restored(site.location(name), keys)).to.deep.equal(values)
       expect(await failureOf(merge('none', [location]))).to.include({ code: 'CORRUPTION' })
@@ -245,7 +247,7 @@ describe('quorate recover --to', () => {
       await refuses('a alias --to new', 2, 'named twice')
       await refuses('a --to monday', 2, 'exists already')
       await refuses('b a --to alias/new', 2, 'is inside a')
-      await refuses('a --to new --temporary a/tmp', 2, 'set --temporary')
+      await refuses('a --to new --temporary a/tmp', 2, 'to another directory [command line: --temporary]')
       await refuses('a b --yes', 2, 'pass --to')
       await refuses('a --yes --timeout-ms 5', 2, 'only with --to')
       await site.open('b')

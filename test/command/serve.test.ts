@@ -190,7 +190,7 @@ describe('quorate serve', () => {
     expect(await missing.ended)
       .to.include({ code: 2 })
       .and.have.property('error')
-      .that.matches(/gone in --restore cannot be read/)
+      .that.matches(/gone in `restoreFrom` cannot be read.* \[command line: --restore\]/)
     await failing.logs(/not ready yet: the cluster is waiting for its initial member b/)
     const probe = (path: string) =>
       fetch(`http://${addresses[4]}/${path}`).then(

@@ -16,7 +16,7 @@ describe('a job on Spark', () => {
     withProject({ 'remote/a.log': 'a' }, async (project) => {
       const { code, error } = await project.run(['sort', 'viewfs://test/remote/*.txt', ...project.flags()])
       expect(code).to.equal(2)
-      expect(error).to.include('No file matches viewfs://test/remote/*.txt')
+      expect(error).to.include('No file matches /remote/*.txt (while listing viewfs://test/remote/*.txt)')
     }))
 
   it('fails if an input changes after it was divided', () => {

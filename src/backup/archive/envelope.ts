@@ -111,8 +111,9 @@ export class Envelope {
   }
 }
 
+/** The error also has the `problem` alone, for the report that lists the problems of an archive. */
 export function badArchive(problem: string, cause?: unknown): CorruptionError {
-  return new CorruptionError(`The archive is damaged: ${problem}`, 'BAD_BACKUP', { cause })
+  return Object.assign(new CorruptionError(`The archive is damaged: ${problem}`, 'BAD_BACKUP', { cause }), { problem })
 }
 
 /** Whether an error concerns the content of one object, and not the access to the destination. */

@@ -45,7 +45,7 @@ export async function verifyArchive(from: string, options: VerifyArchiveOptions)
   }
 }
 
-const describe = ({ message }: Error) => message.replace('The archive is damaged: ', '')
+const describe = (error: Error & { readonly problem?: string }) => error.problem ?? error.message
 
 async function verify(listing: Listing): Promise<TimelineReport> {
   const { timeline, head } = listing

@@ -15,7 +15,7 @@ import { lateEmitMessage, StrayWork } from '../../mapreduce/shuffle/stray-work.j
 import { withGuesses } from '../../mapreduce/task/failure.js'
 import { TaskCounters } from '../../mapreduce/task/task-counters.js'
 import { addWarning } from '../../mapreduce/util/warnings.js'
-import { withFlags } from '../flag-names.js'
+import { withFlagHint } from '../flag-hints.js'
 import { inputOptions } from './job-input.js'
 import { LineWriter } from './standard-streams.js'
 
@@ -56,7 +56,7 @@ export class Filter {
 
   /** Writes a warning, within the limits that a job has for each kind. */
   warn(text: string): void {
-    if (addWarning(this.#warnings, text)) this.#report(`quorate: ${oneLine(withFlags(text, inputOptions))}`)
+    if (addWarning(this.#warnings, text)) this.#report(`quorate: ${oneLine(withFlagHint(text, inputOptions))}`)
   }
 
   /**

@@ -14,6 +14,7 @@ import { writeFileSync } from 'node:fs'
 import { readdir, readFile, rm, rmdir } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { withSentence } from '../../base/message-text.js'
 import { enclosingPaths, isWorkingDirectory, realPathOf } from '../../base/owned-paths.js'
 import { forOwnJobs } from '../../base/urls.js'
 import type { KV } from '../../kv/kv.js'
@@ -76,7 +77,7 @@ export class ResumedRun {
     await probeFiles(spec, forOwnJobs(), signal).catch((cause) => {
       signal.throwIfAborted()
       throw new InvalidArgumentError(
-        `${messageOf(cause).replace(/\.$/, '')}. The progress in ${this.directory} is kept`,
+        withSentence(messageOf(cause), `The progress in ${this.directory} is kept`),
         'INPUT_UNREADABLE',
         { cause },
       )

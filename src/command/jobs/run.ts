@@ -22,7 +22,7 @@ import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } fro
 import { parseTaskHeap, taskHeapHelp } from '../../node/environment/task-heap.js'
 import { checkStoreOptions, clusterOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
-import { withFlags } from '../flag-names.js'
+import { withFlagHint } from '../flag-hints.js'
 import { interruptible } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
 import { aggregateFlagsOf, aggregateOptions, repeatableAggregateOptions } from './aggregate-options.js'
@@ -168,7 +168,7 @@ async function runJob(current: Run): Promise<string | number> {
   const finished = await (submitOptions
     ? runWithSpark(current, options, submitOptions)
     : runWithEngine(current, options))
-  const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
+  const result = { ...finished, warnings: finished.warnings.map((warning) => withFlagHint(warning, run.options)) }
   if (out !== undefined) return cliOptions['json'] === undefined ? describeResult(result, out) : JSON.stringify(result)
   for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
   await print(join(directory, 'result'), signal)

@@ -23,7 +23,7 @@ import { ExternalSort } from '../../mapreduce/shuffle/external-sort.js'
 import { TimeSlice } from '../../mapreduce/util/time-slice.js'
 import { ownPrefix } from '../../protocol/keys/reserved-keys.js'
 import { defaultLimits } from '../../protocol/limits.js'
-import { withFlags } from '../flag-names.js'
+import { withFlagHint } from '../flag-hints.js'
 import { inputOptions } from '../jobs/job-input.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import { checkLineSize, type Entry, isOwnKey, limitAdvice, parseEntry } from './entry-lines.js'
@@ -217,7 +217,7 @@ export class ImportInput {
       } finally {
         if (!this.#isChecked)
           for (const [position, reason] of skips)
-            warn('import', `skipped ${await resolvePosition(position, split)}: ${withFlags(reason, inputOptions)}`)
+            warn('import', `skipped ${await resolvePosition(position, split)}: ${withFlagHint(reason, inputOptions)}`)
       }
       showProgress(`${countOf(records, 'record')} checked`)
     }

@@ -10,7 +10,7 @@
  */
 
 import { tmpdir } from 'node:os'
-import { InvalidArgumentError, messageOf, UnavailableError } from '../../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals, unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../kv/kv.js'
@@ -94,11 +94,7 @@ export const importKeys: Command = {
 
 function limitsFor(cliOptions: CliOptions): Limits {
   const maxValueBytes = integerOption(cliOptions, 'max-value-bytes', 1) ?? defaultLimits.maxValueBytes
-  try {
-    return limitsOf({ maxValueBytes })
-  } catch (error) {
-    throw new InvalidArgumentError(messageOf(error).replace('the limit `maxValueBytes`', '--max-value-bytes'))
-  }
+  return limitsOf({ maxValueBytes })
 }
 
 function csvOf(file: string, cliOptions: CliOptions): ImportInputOptions['csv'] {

@@ -79,7 +79,10 @@ export function badSnapshotId(reason: string): InvalidArgumentError {
 }
 
 export function snapshotLost(reason: string): UnavailableError {
-  return new UnavailableError(`The snapshot is lost: ${reason}. Take a new one, and read again`, 'SNAPSHOT_LOST')
+  return new UnavailableError(
+    `The snapshot is lost: ${reason}. Reading must start again with a new snapshot`,
+    'SNAPSHOT_LOST',
+  )
 }
 
 export const isSnapshotLost = (error: unknown): boolean =>

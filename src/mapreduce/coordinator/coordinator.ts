@@ -227,7 +227,7 @@ export class Coordinator {
     await execution?.collector.stop()
     const sink = this.#sink ?? (await this.#openSink())
     if (sink.committed !== undefined) return sink.committed
-    const reason = cause.message.replace(/\. Take a new one.*/, '').slice(0, 300)
+    const reason = cause.message.slice(0, 300)
     if (this.#restarts.length >= job.maxAttempts) {
       const hasChanged = cause.code === jobChangedCode
       const remedy = hasChanged ? '' : ' or `tuning.oldVersionBytes`, or pass `snapshot: false`'

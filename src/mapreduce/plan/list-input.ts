@@ -76,11 +76,8 @@ async function listUrl(url: string, options: ListOptions): Promise<FileState[]> 
     }
   } catch (cause) {
     if (!(cause instanceof InvalidArgumentError)) throw cause
-    throw new InvalidArgumentError(
-      cause.message.replace(' /', () => ` ${origin}/`),
-      cause.code,
-      { cause },
-    )
+    // The file system knows only the paths below its origin.
+    throw new InvalidArgumentError(`${cause.message} (while listing ${url})`, cause.code, { cause })
   }
   return files
 }

@@ -7,6 +7,7 @@
  */
 import { inspect, isDeepStrictEqual } from 'node:util'
 import { isError, messageOf, QuorateError } from '../../base/errors.js'
+import { withSentence } from '../../base/message-text.js'
 import { type CauseRecord, causeLimits } from '../api/errors.js'
 import { CorruptRunError } from '../shuffle/run-reader.js'
 import { describeDiskFull } from '../util/disk-full.js'
@@ -50,7 +51,7 @@ export function toFailure(thrown: unknown, directory?: string): Failure {
 
 /** A wrong guess about a file is a common cause of errors, also of those that `map` throws. */
 export function withGuesses(message: string, guesses: string | undefined): string {
-  return guesses === undefined ? message : `${message.replace(/\.$/, '')}. The file was ${guesses}`
+  return guesses === undefined ? message : withSentence(message, `The file was ${guesses}`)
 }
 
 function titleOf(name: string | undefined, message: string): string {

@@ -83,15 +83,6 @@ export class CredentialFiles {
       ...(clients && { clients: parseClients(textOf(clients), key !== undefined) }),
     }
   }
-
-  /** Replaces the names of options in a message of the transport with those of the variables. */
-  withVariableNames(message: string): string {
-    return message
-      .replaceAll('`secret` in an entry', '"secret" in an entry')
-      .replaceAll('`secret`', this.#paths.has(secretFile) ? `a secret in ${secretFile}` : 'QUORATE_SECRET')
-      .replaceAll('`clients`', clientsFile)
-      .replace(/`tls(?:\.(\w+))?`/g, (_, part = '*') => `QUORATE_TLS_${part.toUpperCase()}`)
-  }
 }
 
 /** Windows PowerShell writes UTF-16. The decoder drops a byte order mark. */

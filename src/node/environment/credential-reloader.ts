@@ -9,7 +9,7 @@
  * 4. Unusable credentials of the node do not delay a change of its clients, nor the other way round.
  */
 import { isDeepStrictEqual } from 'node:util'
-import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { type Runtime, systemRuntime } from '../../base/runtime.js'
 import { readCertificateSet, type TcpCertificates } from '../../transport/tcp/certificate-set.js'
 import type { TcpSecurity } from '../../transport/tcp/credentials.js'
@@ -61,12 +61,7 @@ export class CredentialReloader {
   /** Throws InvalidArgumentError. */
   createTransport(options: TcpOptions = {}): TcpTransport {
     this.#insecureAllowPlain = options.insecureAllowPlain ?? false
-    try {
-      return tcp({ ...options, ...this.#security })
-    } catch (error) {
-      if (error instanceof QuorateError) error.message = this.#files.withVariableNames(error.message)
-      throw error
-    }
+    return tcp({ ...options, ...this.#security })
   }
 
   /** Warns if the certificate names another node. It is no error, because a cluster of one node needs no peer. */
@@ -119,7 +114,7 @@ export class CredentialReloader {
       transport.secure({ ...next, insecureAllowPlain: this.#insecureAllowPlain })
       this.#security = next
     } catch (error) {
-      return this.#files.withVariableNames(messageOf(error))
+      return messageOf(error)
     }
     this.#loaded = contents
     this.#options.info(`reloaded ${[...changed.keys()].join(', ')} (${summaryOf(this.#security)})`)

@@ -2,7 +2,7 @@
  * Implements `open`: it lays the environment's settings over the program's options, and opens the store of its role.
  *
  * Invariants:
- * 1. An error names variables, and not the flags or the options that they stand for.
+ * 1. An error names no flag, and adds the variables that stand for the options that it names.
  * 2. No setting of the store comes from `process.env` in place of the environment that was given.
  */
 
@@ -11,6 +11,7 @@ import { keysOf } from '../../backup/archive/settings.js'
 import type { RestoreInput } from '../../backup/input.js'
 import type { RestoreSource } from '../../base/archive-types.js'
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
+import { appendToMessage } from '../../base/message-text.js'
 import { withoutUndefined } from '../../base/options/options.js'
 import { isUrl } from '../../base/urls.js'
 import { parseS3Url, withVariables } from '../../objects/s3-settings.js'
@@ -19,9 +20,9 @@ import { type LocalStore, openLocal } from '../local.js'
 import type { Node } from '../node.js'
 import { localTuning, nodeShapes } from '../option-shapes.js'
 import { ConfiguredTransport } from './configured-transport.js'
+import { variableHint, withVariableHint } from './option-settings.js'
 import { roleOf, type StoreRole } from './roles.js'
 import { SettingReader } from './setting-reader.js'
-import { serveOptions, variableOf } from './setting-table.js'
 import { clientSettingsOf, httpOf, memberSettingsOf, restoreFromOf, storeSettingsOf } from './settings.js'
 import { withStatusServer } from './status-server.js'
 import type { OpenOptions } from './types.js'
@@ -37,14 +38,16 @@ export async function openConfigured(
     checkVariables(environment)
     checkBinary(environment)
     const role = roleOf(environment)
-    const read = new SettingReader({}, environment, transport)
+    const read = new SettingReader(undefined, environment, transport)
     if (/^(?:true|false)$/i.test(`${read.text('bootstrap')}`))
       throw read.invalid('bootstrap', 'a list of the initial members, such as a=10.0.0.1:7000')
     if (read.usesTcp && read.text('seeds')?.includes('=')) throw read.invalid('seeds', 'addresses without ids')
     const options = withAwsVariables(withArchiveKey(merged(given, read), given), environment, role)
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
-    const { store } = await withStatusServer(httpOf(read), options, () => openAs(role, read, options))
+    const { store } = await withStatusServer(httpOf(read), read.label('http'), options, () =>
+      openAs(role, read, options),
+    )
     const backups = 'cluster' in store ? store.cluster : store
     backups.useEnvironment({
       // The key is read on demand, because a client that takes no backups may lack the key's file.
@@ -53,11 +56,7 @@ export async function openConfigured(
     })
     return store
   } catch (error) {
-    if (error instanceof QuorateError) {
-      // An uncaught error is printed by its stack.
-      error.stack = withVariableNames(`${error.stack}`)
-      error.message = withVariableNames(error.message)
-    }
+    if (error instanceof QuorateError) appendToMessage(error, variableHint(error.namedOptions, environment))
     throw error
   }
 }
@@ -124,7 +123,11 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
   const transport = await ConfiguredTransport.load(read, {
     role,
     info: (line) => logger?.info(`quorate: ${line}`),
-    warn: (line) => (logger ? logger.warn(`quorate: ${line}`) : process.emitWarning(`quorate: ${line}`)),
+    warn(line) {
+      const text = `quorate: ${withVariableHint(line, read.environment)}`
+      if (logger) logger.warn(text)
+      else process.emitWarning(text)
+    },
   })
   if (role === 'client')
     return transport.openNode({ ...only(options, Object.keys(nodeShapes.client)), ...clientSettingsOf(read) })
@@ -134,16 +137,4 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
 
 function only<Options extends object>(options: Options, names: readonly string[]): Options {
   return Object.fromEntries(Object.entries(options).filter(([name]) => names.includes(name))) as Options
-}
-
-function withVariableNames(text: string): string {
-  const rename = (found: string, flag?: string, option = '') => {
-    const name = flag ?? option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-    const hasNoOption = flag !== undefined || (option in nodeShapes.member && !(option in nodeShapes.open))
-    return Object.hasOwn(serveOptions, name) && hasNoOption ? variableOf(name) : found
-  }
-  return text
-    .replace(/, as in:? (?:quorate serve )?--.*/, '')
-    .replace(/"[^"\n]*"|(?<= )--([a-z-]+)|`(\w+)(?:: true|\.nodes)?`/g, rename)
-    .replace(/\b(?:(p)|P)ass (?=QUORATE_)/g, (_, isLowerCase) => (isLowerCase ? 'set ' : 'Set '))
 }

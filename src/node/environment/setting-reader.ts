@@ -14,13 +14,14 @@ export type Flags = Readonly<Record<string, string | undefined>>
 
 /** Reads each setting from its flag, or else from its variable. The environment has passed `checkVariables`. */
 export class SettingReader {
-  readonly #flags: Flags
+  /** Undefined for `open`, which has no command line. */
+  readonly #flags: Flags | undefined
   readonly environment: NodeJS.ProcessEnv
   /** The option of `open`. It overrides the variable, which may be meant for the commands. */
   readonly transport: OpenOptions['transport']
   #archiveKeys: string | undefined
 
-  constructor(flags: Flags, environment: NodeJS.ProcessEnv, transport?: OpenOptions['transport']) {
+  constructor(flags: Flags | undefined, environment: NodeJS.ProcessEnv, transport?: OpenOptions['transport']) {
     this.transport = transport
     this.#flags = flags
     this.environment = environment
@@ -40,7 +41,7 @@ export class SettingReader {
   leading(name: ServeOption, ...dependents: ServeOption[]): string | undefined {
     const text = this.text(name)
     const ignored = dependents.find((dependent) => text === undefined && this.text(dependent) !== undefined)
-    if (ignored !== undefined) throw new InvalidArgumentError(`${this.label(ignored)} needs --${name}`)
+    if (ignored !== undefined) throw new InvalidArgumentError(`${this.label(ignored)} needs ${this.spelling(name)}`)
     return text
   }
 
@@ -51,10 +52,20 @@ export class SettingReader {
   }
 
   isFlag(name: ServeOption): boolean {
-    const flag = this.#flags[name]
+    const flag = this.#flags?.[name]
     return flag !== undefined && flag !== this.environment[variableOf(name)]
   }
 
+  get hasCommandLine(): boolean {
+    return this.#flags !== undefined
+  }
+
+  /** How an error advises a setting that has not been given. */
+  spelling(name: ServeOption): string {
+    return this.hasCommandLine ? `--${name}` : variableOf(name)
+  }
+
+  /** How an error names a setting that has been given. */
   label(name: ServeOption): string {
     return this.isFlag(name) ? `--${name}` : variableOf(name)
   }
@@ -64,7 +75,7 @@ export class SettingReader {
   }
 
   text(name: ServeOption): string | undefined {
-    const flag = this.#flags[name]?.trim()
+    const flag = this.#flags?.[name]?.trim()
     if (flag === '') throw new InvalidArgumentError(`Expected a value for --${name}, got an empty string`)
     if (flag !== undefined) checkExpanded(variableOf(name), `--${name}`, flag)
     return flag ?? (this.environment[variableOf(name)]?.trim() || undefined)

@@ -80,7 +80,9 @@ export function memberSettingsOf(
   const nodes = initialMembersOf(read)
   const id = read.text('id') ?? (nodes?.length === 1 ? nodes[0]!.id : undefined)
   if (id === undefined)
-    throw new InvalidArgumentError("Expected --id with this node's id, as in: quorate serve --id a --bootstrap a,b,c")
+    throw new InvalidArgumentError(
+      `Expected ${read.spelling('id')} with this node's id${read.hasCommandLine ? ', as in: quorate serve --id a --bootstrap a,b,c' : ''}`,
+    )
   checkNodeId(id)
   const node = {
     id,
@@ -98,7 +100,8 @@ export function memberSettingsOf(
 
 export function clientSettingsOf(read: SettingReader): Pick<ClientOptions, 'role' | 'seeds' | 'clusterId'> {
   const seeds = seedsOf(read) ?? initialMembersOf(read)?.map(({ address }) => address)
-  if (seeds === undefined) throw new InvalidArgumentError('Expected --seeds with the address of at least one node')
+  if (seeds === undefined)
+    throw new InvalidArgumentError(`Expected ${read.spelling('seeds')} with the address of at least one node`)
   return { role: 'client', seeds, clusterId: read.text('cluster-id') }
 }
 
@@ -134,7 +137,7 @@ function entryOf(
     const otherSeeds = nodes.length === 1 ? seeds?.filter((seed) => !isSameAddress(seed, nodes[0]!.address)) : undefined
     if (read.isFlag('seeds') && clusterId === undefined && !otherSeeds?.length)
       throw new InvalidArgumentError(
-        `Expected either ${read.label('bootstrap')} or --seeds, got both: a node either creates a cluster or joins one`,
+        `Expected either ${read.label('bootstrap')} or ${read.label('seeds')}, got both: a node either creates a cluster or joins one`,
       )
     const layout = {
       groups: read.integer('groups'),
@@ -150,11 +153,13 @@ function entryOf(
     }
   }
   if (nodes !== undefined && seeds === undefined)
-    throw new InvalidArgumentError(`Node ${id} is not in ${read.label('bootstrap')}: add it, or join through --seeds`)
+    throw new InvalidArgumentError(
+      `Node ${id} is not in ${read.label('bootstrap')}: add it, or join through ${read.spelling('seeds')}`,
+    )
   for (const name of ['restore', ...restoreDetails, 'groups', 'shards', 'replicas', 'name'] as const)
     if (read.text(name) !== undefined && (nodes === undefined || read.isFlag(name)))
       throw new InvalidArgumentError(
-        `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
+        `${read.label(name)} applies only to a new cluster: list this node in ${read.spelling('bootstrap')}${read.hasCommandLine ? `, as in --bootstrap ${id}` : ''}`,
       )
   return withoutUndefined({ clusterId, seeds })
 }
@@ -193,7 +198,7 @@ function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated:
   if (read.transport !== undefined && 'send' in read.transport) return {}
   if (listen === undefined)
     throw new InvalidArgumentError(
-      'Expected --listen with the address of this node, or --bootstrap with a list that has it',
+      `Expected ${read.spelling('listen')} with the address of this node, or ${read.spelling('bootstrap')} with a list that has it`,
     )
   if (!read.usesTcp) return { listen, advertise: read.address('advertise') }
   const insecureAllowRemote = read.boolean('insecure-allow-remote')
@@ -201,7 +206,7 @@ function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated:
   const { host } = parseAddress(listen)
   if (!isLoopback(host) && (!isAuthenticated || insecureAllowPlain) && !insecureAllowRemote)
     throw new InvalidArgumentError(
-      `Refusing to listen on ${listen}: anyone who can reach the port could join, read and write. ${isAuthenticated ? `Remove ${read.label('insecure-allow-plain')}` : 'Set QUORATE_SECRET'}, or pass --insecure-allow-remote on a network that you trust`,
+      `Refusing to listen on ${listen}: anyone who can reach the port could join, read and write. ${isAuthenticated ? `Remove ${read.label('insecure-allow-plain')}` : 'Set QUORATE_SECRET'}, or set ${read.spelling('insecure-allow-remote')} on a network that you trust`,
       'INSECURE_LISTEN',
     )
   const isWildcard = host === '0.0.0.0' || host === '::'
@@ -216,7 +221,7 @@ export function httpOf(read: SettingReader): ServeSettings['http'] {
   const target = parseAddress(address)
   if (!isLoopback(target.host) && !allowsRemote)
     throw new InvalidArgumentError(
-      `Refusing to serve the status on ${address}: its metrics and probes have no authentication, and show addresses, queue names and errors. Pass --http-allow-remote on a network that you trust`,
+      `Refusing to serve the status on ${address}: its metrics and probes have no authentication, and show addresses, queue names and errors. Set ${read.spelling('http-allow-remote')} on a network that you trust`,
       'INSECURE_LISTEN',
     )
   return target

@@ -17,9 +17,13 @@ import type { MemberOptions } from '../options.js'
 import { whenFree } from '../when-free.js'
 import type { ServeSettings } from './settings.js'
 
-/** Opens a store, and serves its status until it closes. Without an address, it only opens the store. */
+/**
+ * Opens a store, and serves its status until it closes. Without an address, it only opens the store. `label` is the
+ * flag or variable that has given the address.
+ */
 export async function withStatusServer<Store extends Node | LocalStore>(
   address: ServeSettings['http'],
+  label: string,
   options: Pick<MemberOptions, 'directoryTimeoutMs' | 'logger'>,
   open: () => Promise<Store>,
 ): Promise<{ readonly store: Store; readonly url?: string | undefined }> {
@@ -28,7 +32,7 @@ export async function withStatusServer<Store extends Node | LocalStore>(
   const server = createServer((request, response) => respond(request, response))
   server.maxConnections = 1024
   await whenFree(options, () => once(server.listen(address), 'listening')).catch((cause: unknown) => {
-    const message = `The status page cannot listen on the address in --http: ${messageOf(cause)}`
+    const message = `The status page cannot listen on the address in ${label}: ${messageOf(cause)}`
     throw new QuorateError('OPEN_FAILED', message, false, { cause })
   })
   server.on('error', (error) => options.logger?.warn(`the status page has lost a connection: ${messageOf(error)}`))

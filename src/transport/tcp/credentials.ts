@@ -152,7 +152,7 @@ class Secrets implements Credentials {
     const all = [
       ...own,
       ...clients.flatMap((client) =>
-        checkSecrets(client.secret, '`secret` in an entry of `clients`', { rights: permissionsOf(client) }),
+        checkSecrets(client.secret, '"secret" in an entry of `clients`', { rights: permissionsOf(client) }),
       ),
     ]
     if (all.length > maxSecrets)
@@ -240,7 +240,7 @@ class Certificates implements Credentials {
       )
     for (const client of clients) {
       if (client.name === undefined)
-        throw new InvalidArgumentError('Expected each entry of `clients` to have a `name` that matches its certificate')
+        throw new InvalidArgumentError('Expected each entry of `clients` to have a "name" that matches its certificate')
       this.#clients.set(`client:${client.name}`, { rights: permissionsOf(client) })
     }
     this.#authority = createHash('sha256').update(pem.ca).digest('hex')

@@ -108,7 +108,7 @@ export function listenTarget(options: TcpOptions): { host: string; port: number 
   const allowsUnauthenticated = (options.secret ?? options.tls) === undefined || options.insecureAllowPlain === true
   if (!isLoopback(host) && allowsUnauthenticated && options.insecureAllowRemote !== true)
     throw new InvalidArgumentError(
-      `Refusing to listen on ${host}: anyone who can reach the port could join, read and write. Set a secret, or set insecureAllowRemote on a network that you trust`,
+      `Refusing to listen on ${host}: anyone who can reach the port could join, read and write. Set a secret, or set \`insecureAllowRemote\` on a network that you trust`,
       'INSECURE_LISTEN',
     )
   if (options.advertise !== undefined) parseAddress(options.advertise)

@@ -44,7 +44,7 @@ describe('timers of a cluster', () => {
         expect(a.status().timers).to.deep.equal(timers)
         expect(warnings).to.have.length(1)
         expect(warnings[0]).to.match(
-          /node a uses its cluster's electionTimeoutMs 300, .* and ignores the configured electionTimeoutMs 5000, .* apply only when a cluster is bootstrapped/,
+          /node a uses its cluster's `electionTimeoutMs` 300, .* and ignores the configured `electionTimeoutMs` 5000, .* apply only when a cluster is bootstrapped/,
         )
         await site.assignAddresses('d')
         const d = await site.open('d', { seeds: [site.address('a')] })

@@ -158,7 +158,7 @@ describe('the downtime of a local store', () => {
       }
       const get = ['get', tokens[0]!, '--local', location]
       const refused = await inProcess(directory, get)
-      expect(refused.error).to.match(/set QUORATE_LONG_DOWNTIME to "count".*LONG_DOWNTIME/)
+      expect(refused.error).to.match(/set `longDowntime` to "count".* QUORATE_LONG_DOWNTIME\] \(LONG_DOWNTIME/)
       expect((await inProcess(directory, get, { QUORATE_LONG_DOWNTIME: 'yes' })).error).to.match(/"count" or "ignore"/)
       const scan = ['scan', 'token/', '--keys', '--local', location]
       expect(await inProcess(directory, scan, { QUORATE_LONG_DOWNTIME: 'ignore' })).to.include({

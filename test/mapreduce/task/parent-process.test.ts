@@ -117,6 +117,6 @@ describe('a task process', () => {
       )
       const words = [fileURLToPath(bundled('command/main.js')), 'run', job, input, '--task-heap', '24M']
       const { stderr } = (await failureOf(run(process.execPath, words))) as { stderr: string }
-      expect(stderr).to.match(/^quorate run: .*input: The task ran out of memory.* --task-heap \(now 24 MiB\).*\n$/)
+      expect(stderr).to.match(/^quorate run: .*input: The task ran out of memory.* \(now 24 MiB\).* --task-heap\].*\n$/)
     }))
 })

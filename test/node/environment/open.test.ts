@@ -72,7 +72,7 @@ describe('open', () => {
     '_SEEDS=a=127.0.0.1:1': /without ids/,
     '_NODE_ID=a': /mean QUORATE_ID/,
     '_DATA_DIR=a': /mean QUORATE_DATA/,
-    '_BOOTSTRAP=a _CLUSTER_ID=x': /QUORATE_CLUSTER_ID to be 16/,
+    '_BOOTSTRAP=a _CLUSTER_ID=x': /`clusterId` to be 16.* \[environment: QUORATE_CLUSTER_ID\]/,
     '_BOOTSTRAP=a=x _TRANSPORT=./none.js': /QUORATE_TRANSPORT to be the path/,
   }))
     it(`refuses ${line} before it creates a directory`, async () => {
