@@ -7,7 +7,7 @@ import { Writer } from '../../base/codec.js'
 import { RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { protocol } from '../../base/protocol.js'
-import type { BootstrapRecord } from '../../engine/storage/metadata/bootstrap-records.js'
+import type { BootstrapRecord } from '../../engine/storage/metadata/identity.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import type { Address } from '../../transport/transport.js'
 import {

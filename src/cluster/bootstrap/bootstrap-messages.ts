@@ -3,7 +3,7 @@
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
-import type { BootstrapRecord } from '../../engine/storage/metadata/bootstrap-records.js'
+import type { BootstrapRecord } from '../../engine/storage/metadata/identity.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 
 export const BindResponse = { bound: 0, known: 1 } as const

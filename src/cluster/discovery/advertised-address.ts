@@ -6,7 +6,7 @@
  * moves. A node therefore remembers both values from its last start and uses the one that has changed since, preferring
  * the list.
  */
-import type { AdvertisedAddressRecord } from '../../engine/storage/metadata/bootstrap-records.js'
+import type { AdvertisedAddressRecord } from '../../engine/storage/metadata/identity.js'
 import type { Address } from '../../transport/transport.js'
 
 export interface AddressSources {

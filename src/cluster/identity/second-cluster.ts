@@ -10,7 +10,7 @@
 import { inBackground } from '../../base/background.js'
 import { RefusedError } from '../../base/errors.js'
 import type { DataDirectory } from '../../engine/directory/data-directory.js'
-import type { LoneStart } from '../../engine/storage/metadata/lone-start.js'
+import type { LoneStart } from '../../engine/storage/metadata/identity.js'
 import type { Address } from '../../transport/transport.js'
 import { isSameAddress } from '../discovery/advertised-address.js'
 import type { OwnAddress } from '../discovery/own-address.js'

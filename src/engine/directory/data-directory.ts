@@ -21,37 +21,38 @@ import type { Database, DatabaseBatch, OpenDatabase } from '../storage/leveldb/d
 import { diskFiles } from '../storage/log/disk-files.js'
 import { type FileCalls, pooledCalls } from '../storage/log/file-calls.js'
 import type { LogStore } from '../storage/log/log-store.js'
+import { currentIdentity, identityKey } from '../storage/metadata/format-version.js'
 import {
   type AdvertisedAddressRecord,
   type BootstrapRecord,
-  putAdvertisedAddress,
-  putBootstrapRecord,
-  readAdvertisedAddress,
-  readBootstrapRecord,
-} from '../storage/metadata/bootstrap-records.js'
-import { type CloneMark, putCloneMark, readCloneMark } from '../storage/metadata/clone-mark.js'
-import { currentIdentity, identityKey } from '../storage/metadata/format-version.js'
-import {
+  type CloneMark,
   checkIdentity,
   decodeIdentity,
   deleteReplica,
   type Identity,
+  type LoneStart,
   type PendingAdmission,
+  putAdvertisedAddress,
   putBinding,
+  putBootstrapRecord,
+  putCloneMark,
   putIdentity,
+  putLoneStart,
   putMap,
   putPendingAdmission,
   putReplica,
   type ReplicaRecord,
+  readAdvertisedAddress,
   readBinding,
+  readBootstrapRecord,
+  readCloneMark,
   readIdentity,
+  readLoneStart,
   readMap,
   readPendingAdmission,
   readReplicas,
 } from '../storage/metadata/identity.js'
-import { type LoneStart, putLoneStart, readLoneStart } from '../storage/metadata/lone-start.js'
-import { StallClock } from '../storage/stall-clock.js'
-import { watchDatabase, watchFileCalls } from '../storage/watched-storage.js'
+import { StallClock, watchDatabase, watchFileCalls } from '../storage/stall-clock.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory, removeInitFile, toOpenError } from './directory.js'
 import { openRaftLog } from './raft-log.js'
 import { finishRejoin, listSetAside, removeReplacedState, type SetAsideData, setStateAside } from './set-aside.js'

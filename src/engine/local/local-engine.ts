@@ -36,14 +36,13 @@ import {
   idBytes,
   type LocalIdentity,
 } from '../storage/metadata/local-identity.js'
-import { StallClock } from '../storage/stall-clock.js'
+import { StallClock, watchDatabase } from '../storage/stall-clock.js'
 import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
 import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-checkpoints.js'
 import { StateStore } from '../storage/state/state-store.js'
 import { RecordBatch, readRecord } from '../storage/state/stored-record.js'
 import { StorageCloser } from '../storage/storage-closer.js'
-import { watchDatabase } from '../storage/watched-storage.js'
 import { fitBacklog, fitToVolume } from '../tuning.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { LocalReplica } from './local-replica.js'

@@ -27,8 +27,7 @@ import {
   OwnershipRecord,
   type ShardOwnership,
 } from './records/shard-ownership.js'
-import { ShardRecord } from './records/shard-record.js'
-import { TimeRecord } from './records/time-record.js'
+import { ShardRecord, TimeRecord } from './records/shard-record.js'
 
 export interface ShardState {
   readonly shard: number

@@ -1,4 +1,4 @@
-/** ShardRecord stores a shard's metadata. */
+/** The records that `ShardStates` saves at each flush: a shard's metadata, and the log time of the group's state. */
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
@@ -37,5 +37,27 @@ export class ShardRecord implements StateRecord {
     writer.varint(this.revision).varint(this.expiryWatermark).varint(this.forgottenMs).varint(this.historyUntilMs)
     // It is 0 below protocol version 5, whose members must be able to read the record.
     if (this.downtimeMs > 0) writer.varint(this.downtimeMs)
+  }
+}
+
+export class TimeRecord implements StateRecord {
+  readonly timeMs: number
+
+  constructor(timeMs: number) {
+    this.timeMs = timeMs
+  }
+
+  get sizeBytes(): number {
+    return 16
+  }
+
+  static decode(reader: Reader): TimeRecord {
+    const record = new TimeRecord(reader.varint())
+    reader.end()
+    return record
+  }
+
+  encode(writer: Writer): void {
+    writer.varint(this.timeMs)
   }
 }

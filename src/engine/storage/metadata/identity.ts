@@ -1,9 +1,9 @@
 /**
- * The metadata of a data directory: the cluster and node that it belongs to, the last cluster map that it saw, and the
- * replicas that it holds.
+ * The metadata of a data directory: the cluster and node that it belongs to, how that cluster began, the node's
+ * advertised address, the last cluster map that it saw, and the replicas that it holds.
  *
- * The identity record is written once, to both databases, before anything else. The map and the replica records are in
- * the log database, where every write is synced.
+ * The identity record is written once, to both databases, before anything else. The other records are in the log
+ * database, where every write is synced. Directories of 0.1.0-preview have no bootstrap record and no address.
  *
  * Invariants:
  * 1. A directory serves only the node and cluster for which it was created. Any other use is refused before a byte is
@@ -11,7 +11,6 @@
  * 2. A replica participates only once its record is durable, and the record is deleted last when the replica is
  *    destroyed. Its incarnation is therefore never reused by another replica.
  */
-
 import { Reader, Writer } from '../../../base/codec.js'
 import { RefusedError } from '../../../base/errors.js'
 import type { MemberId, NodeId } from '../../../base/node-id.js'
@@ -22,6 +21,10 @@ export const storedMapKey = Buffer.from([0x00, 0x01])
 const replicaPrefix = [0x00, 0x02]
 export const admissionKey = Buffer.from([0x00, 0x03])
 const bindingPrefix = [0x00, 0x04]
+const bootstrapKey = Buffer.from([0x00, 0x05])
+const advertisedAddressKey = Buffer.from([0x00, 0x06])
+const loneStartKey = Buffer.from([0x00, 0x0c])
+const cloneMarkKey = Buffer.from([0x00, 0x0d])
 const replicaVersion = 1
 
 export interface Identity {
@@ -222,4 +225,97 @@ export function checkIdentity(
       `${location} belongs to cluster ${found.clusterId}, not to ${expected.clusterId}; check the cluster id and the data directory`,
     )
   }
+}
+
+/**
+ * The list of initial members with which this node bootstrapped. Members that were configured with the same list and
+ * start later bootstrap from it too.
+ */
+export interface BootstrapRecord {
+  readonly listId: string
+  /** The encoded initial cluster map. */
+  readonly map: Uint8Array
+}
+
+/** The address that a node advertised at its last start, and the candidates from which it was chosen. */
+export interface AdvertisedAddressRecord {
+  /** The node's own address in the list of initial members, or an empty string if it has none. */
+  readonly listed: string
+  /** The address that the transport reported. */
+  readonly transport: string
+  /** The address that was advertised: one of the other two, or one from an earlier start. */
+  readonly address: string
+}
+
+export function readBootstrapRecord(log: Database): BootstrapRecord | undefined {
+  const bytes = log.getSync(bootstrapKey)
+  if (bytes === undefined) return undefined
+  const reader = new Reader(bytes)
+  return { listId: reader.text(), map: Buffer.from(reader.bytes()) }
+}
+
+export function putBootstrapRecord(batch: DatabaseBatch, { listId, map }: BootstrapRecord): void {
+  batch.put(bootstrapKey, new Writer(map.length + 32).text(listId).bytes(map).finish())
+}
+
+export function readAdvertisedAddress(log: Database): AdvertisedAddressRecord | undefined {
+  const bytes = log.getSync(advertisedAddressKey)
+  if (bytes === undefined) return undefined
+  const reader = new Reader(bytes)
+  return { listed: reader.text(), transport: reader.text(), address: reader.text() }
+}
+
+export function putAdvertisedAddress(
+  batch: DatabaseBatch,
+  { listed, transport, address }: AdvertisedAddressRecord,
+): void {
+  batch.put(advertisedAddressKey, new Writer(128).text(listed).text(transport).text(address).finish())
+}
+
+/** The record of a node that has created a cluster alone and from nothing (cluster/identity/second-cluster.ts). */
+export interface LoneStart {
+  /** The cluster that was created. The record is void if the directory has another id, as after a recovery. */
+  readonly clusterId: string
+  /** By the wall clock. */
+  readonly atMs: number
+  /** The earlier cluster that counts on this node, and the address of its member that has shown that. */
+  readonly earlier?: { readonly clusterId: string; readonly address: string }
+}
+
+export function readLoneStart(log: Database): LoneStart | undefined {
+  const bytes = log.getSync(loneStartKey)
+  if (bytes === undefined) return undefined
+  const reader = new Reader(bytes)
+  const start = { clusterId: reader.text(), atMs: reader.varint() }
+  return reader.remaining === 0 ? start : { ...start, earlier: { clusterId: reader.text(), address: reader.text() } }
+}
+
+export function putLoneStart(batch: DatabaseBatch, start: LoneStart | null): void {
+  if (start === null) {
+    batch.del(loneStartKey)
+    return
+  }
+  const writer = new Writer(128).text(start.clusterId).varint(Math.max(0, Math.floor(start.atMs)))
+  if (start.earlier !== undefined) writer.text(start.earlier.clusterId).text(start.earlier.address)
+  batch.put(loneStartKey, writer.finish())
+}
+
+/** The record of a data directory that was refused as a clone (cluster/identity/clone-guard.ts). */
+export interface CloneMark {
+  /** The mark is void if the directory has another cluster id, as after a recovery. */
+  readonly clusterId: string
+  /** The address at which the original was running. */
+  readonly original: string
+}
+
+export function readCloneMark(log: Database): CloneMark | undefined {
+  const bytes = log.getSync(cloneMarkKey)
+  if (bytes === undefined) return undefined
+  const reader = new Reader(bytes)
+  return { clusterId: reader.text(), original: reader.text() }
+}
+
+export function putCloneMark(batch: DatabaseBatch, mark: CloneMark | null): void {
+  if (mark === null) batch.del(cloneMarkKey)
+  else batch.put(cloneMarkKey, new Writer(96).text(mark.clusterId).text(mark.original).finish())
 }

@@ -16,7 +16,6 @@
  * 6. A Raft snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only
  *    if it is ahead of the state. The state never moves backwards, except to repair it.
  */
-
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError, QuorateError, storageFailure } from '../../../base/errors.js'
 import { jitter } from '../../../base/retry.js'
@@ -26,7 +25,6 @@ import { InvariantError, invariant } from '../../../raft/invariant.js'
 import type { Database } from '../leveldb/database.js'
 import { writeU64 } from '../leveldb/u64.js'
 import { AreaPair } from './area-pair.js'
-import { ChangedKeys } from './changed-keys.js'
 import { type KeyedRecord, type PendingEntry, RecordTable, type Slot, type StateRecord } from './record-table.js'
 import { appliedKey, readApplied } from './state-capture.js'
 import { type FoundRecord, type RangeRead, type RecordVisitor, scanRecords, visitRange } from './state-scan.js'
@@ -573,5 +571,27 @@ export class StateStore {
   /** Returns the unflushed changes in [gte, lt), in key order. A deletion has a null record. */
   changesIn(gte: string, lt: string): readonly PendingEntry[] {
     return this.#table.changesIn(gte, lt)
+  }
+}
+
+/**
+ * Collects the keys with a prefix that change while it is registered with `StateStore.trackChanges`. A shard move uses
+ * it to resend the records that changed during the copy.
+ */
+export class ChangedKeys {
+  readonly prefix: string
+  keys = new Set<string>()
+  /** A Raft snapshot has replaced the tracked state, so `keys` is incomplete. */
+  isInvalidated = false
+
+  constructor(prefix: string) {
+    this.prefix = prefix
+  }
+
+  /** Returns the keys that changed since the previous call. */
+  take(): ReadonlySet<string> {
+    const { keys } = this
+    this.keys = new Set()
+    return keys
   }
 }

@@ -10,10 +10,9 @@ import { closeSync, fstatSync, openSync } from 'node:fs'
 import { basename } from 'node:path'
 import { toLatin1 } from '../../../../base/bytes.js'
 import { Reader } from '../../../../base/codec.js'
-import { checksumOf } from '../checksum.js'
+import { checkOrRepair, checksumOf } from '../checksum.js'
 import { blockBytes, headerBytes, salvageRecords } from '../record-format.js'
 import { readTolerantly, succeeds } from './damaged-table.js'
-import { checkOrRepair } from './flipped-bit.js'
 import { compare, type SalvageContext, type Version } from './items.js'
 
 /** Batches whose keys are unknown. They had sequence numbers below `before`. */

@@ -12,10 +12,9 @@ import { basename } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../../base/bytes.js'
 import { Reader } from '../../../../base/codec.js'
 import { CorruptionError } from '../../../../base/errors.js'
-import { extendCrc, maskCrc } from '../checksum.js'
+import { checkOrRepair, extendCrc, maskCrc } from '../checksum.js'
 import { isMissing } from '../file-names.js'
 import { type BlockHandle, entriesOf, footerBytes, trailerBytes, unpackBlock, userKeyOf } from '../table-file.js'
-import { checkOrRepair } from './flipped-bit.js'
 import {
   afterAllKeys,
   compare,
