@@ -135,7 +135,7 @@ describe('the lock on a data directory', () => {
       await cp(source, copy, { recursive: true })
       try {
         const second: typeof import('../../../src/engine/directory/directory.js') = await import(
-          pathToFileURL(join(copy, 'engine', 'storage', 'directory', 'directory.js')).href
+          pathToFileURL(join(copy, 'engine', 'directory', 'directory.js')).href
         )
         expect(second.openDirectory).to.not.equal(openDirectory)
         const store = await openLocal({ location })

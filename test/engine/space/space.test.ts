@@ -174,6 +174,7 @@ describe('a state whose flush waits for space', () => {
         flushAfterMs: 1,
         owner: { durableIndex: 1, bufferedBytes: 0, beforeFlush: () => {}, onFlushed: () => {}, onFailure },
       })
+      await store.beginStaging()
       store.set('old', { sizeBytes: mebibyte, encode: (writer) => void writer.raw(Buffer.alloc(mebibyte)) })
       store.advance(1)
       store.set('next', { sizeBytes: 10, encode: () => {} })

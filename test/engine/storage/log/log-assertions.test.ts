@@ -67,6 +67,7 @@ const bugs: Record<string, Bug> = {
   },
   'A frame must not be started before the previous one is durable': async (log, seams) => {
     let inner: Promise<unknown> | undefined
+    seams.replace(SegmentPool, 'isFull', () => () => false)
     seams.replace(GroupLog, 'write', () => () => {
       inner ??= failureOf(log.store.remove(busyGroup))
     })
@@ -94,9 +95,9 @@ const bugs: Record<string, Bug> = {
     return churn(log)
   },
   'must not be reused or deleted while it is being read': (log, seams) => {
-    seams.replaceGetter(Segment, 'isNeeded', (segment, isNeeded) => {
-      if (!isNeeded) segment.readers++
-      return isNeeded
+    seams.replaceGetter(Segment, 'isNeeded', (segment) => {
+      segment.readers = 1
+      return segment.liveBytes > 0
     })
     return churn(log)
   },
