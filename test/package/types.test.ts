@@ -17,8 +17,8 @@ const entries = Object.entries(manifest.exports)
 /** A transport's entry point has no export list, and a store in memory runs jobs with the types of `./mapreduce`. */
 const sharedBy = (name: string) => (name.startsWith('./transport/') ? '.' : name === './testing' ? './mapreduce' : '')
 
-/** These types are private to the files that declare them. */
-const unexported = ['DatabaseName', 'StepKind']
+/** These types are private to the files that declare them. `Facade` is a base class, whose public name is `Quorate`. */
+const unexported = ['DatabaseName', 'Facade', 'StepKind']
 
 /** Returns the names of the types that a module's exports mention, but that neither it nor `shared` exports. */
 function missingTypes(program: ts.Program, path: string, shared?: string): string[] {
