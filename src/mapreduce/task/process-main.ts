@@ -32,14 +32,10 @@ const channel = new Socket({ fd: descriptors.channel })
 const send = (message: ProcessMessage): void => sendMessage(channel, message)
 // These streams are created on first use. During a task, they would look like work that the job left running.
 const outputs = [process.stdout, process.stderr]
-const { exit, abort } = process
+const { exit } = process
 
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
 process.on('exit', () => state.sendLast())
-process.abort = () => {
-  state.sendLast()
-  return abort()
-}
 process.on('uncaughtException', (error) => {
   state.sendLast()
   send({ kind: 'uncaught', failure: toFailure(error) })

@@ -175,7 +175,7 @@ export class TcpConnection {
       this.close()
     })
     socket.on('close', () => this.close())
-    onData(socket, (chunk) => this.receive(chunk, false))
+    socket.on('data', (chunk: Buffer) => this.receive(chunk, false))
     if (dialled) socket.on(socket instanceof TLSSocket ? 'secureConnect' : 'connect', () => this.#greet())
     socket.on('drain', () => {
       this.flush()
@@ -488,19 +488,4 @@ function controlBytes(word: number): Buffer {
   const bytes = Buffer.alloc(lengthBytes)
   bytes.writeUInt32BE(word)
   return bytes
-}
-
-/**
- * Listens for data, and bypasses the stream while it flows and has nothing buffered. The stream would schedule another
- * read after each chunk, which costs as much as handling a heartbeat. An accepted socket has no `onread` option.
- */
-function onData(socket: Socket, receive: (chunk: Buffer) => void): void {
-  socket.on('data', receive)
-  if (process.versions['deno'] ?? process.versions['bun']) return
-  const push = socket.push.bind(socket)
-  socket.push = (chunk: Buffer | null) => {
-    if (chunk === null || !socket.readableFlowing || socket.readableLength > 0) return push(chunk)
-    receive(chunk)
-    return true
-  }
 }
