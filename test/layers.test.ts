@@ -14,7 +14,9 @@ import {
   importViolations,
   listSources,
   openingViolations,
+  privateInterfaceViolations,
   purityViolations,
+  rewritingViolations,
   type SourceFile,
   snapshotNameViolations,
 } from './support/source-rules.js'
@@ -53,6 +55,14 @@ describe('the structure of the source', () => {
   it('uses the clock and the event loop only through the runtime', () => {
     const others = sources.filter(({ path }) => path !== 'base/runtime.ts' && !path.startsWith('testing/'))
     expect(others.flatMap(clockViolations)).to.deep.equal([])
+  })
+
+  it('uses no private interface of Node.js', () => {
+    expect(sources.flatMap(privateInterfaceViolations)).to.deep.equal([])
+  })
+
+  it('rewrites no finished message', () => {
+    expect(sources.flatMap(rewritingViolations)).to.deep.equal([])
   })
 
   it('has no two classes with the same name', () => {
@@ -188,6 +198,35 @@ describe('the structure checker', () => {
     expect(
       violations(`import { queueMicrotask } from '../base/runtime.js'\nqueueMicrotask(() => runtime.schedule(1, end))`),
     ).to.deep.equal([])
+  })
+
+  it('detects private interfaces and replaced methods of Node.js', () => {
+    const violations = (text: string) => privateInterfaceViolations({ path: 'transport/sample.ts', text })
+    for (const text of [
+      'socket._handle.fd',
+      `server['_connections']`,
+      'const { _readableState } = socket',
+      'Object.getOwnPropertySymbols(resource)',
+      `process.binding('tcp_wrap')`,
+      `import { parsers } from 'node:_http_common'`,
+      'socket.push = (chunk) => true',
+      'process.abort = onAbort',
+    ])
+      expect(violations(text), text).to.have.length(1)
+    expect(violations('const { transport: _ } = options; process.exitCode = 1; this.push = push')).to.deep.equal([])
+  })
+
+  it('detects the rewriting of a message', () => {
+    const violations = (text: string) => rewritingViolations({ path: 'command/sample.ts', text })
+    for (const text of [
+      'error.message = named',
+      'error.stack += more',
+      `cause.message.split(':')[0].replace(/a/, 'b')`,
+      `messageOf(error).replaceAll(copy, location)`,
+      "line.replace('`force`', '--force')",
+    ])
+      expect(violations(text), text).to.have.length(1)
+    expect(violations(`new Error(path.replace(/a/, 'b') + cause.message)`)).to.deep.equal([])
   })
 
   it('finds a file without an opening comment, and an index that does more than re-export', () => {

@@ -7,8 +7,12 @@
  * 3. Every source file opens with a comment that says what it owns.
  * 4. `src/index.ts` contains only re-exports.
  */
+import { ChildProcess } from 'node:child_process'
 import { readdirSync } from 'node:fs'
+import { Server } from 'node:http'
 import { join, posix } from 'node:path'
+import { TLSSocket } from 'node:tls'
+import { Worker } from 'node:worker_threads'
 import ts from 'typescript'
 
 /** A source file, with its path relative to `src/` (`kv/kv.ts`). */
@@ -341,6 +345,81 @@ export function clockViolations(file: SourceFile): string[] {
 function isDateConversion(node: ts.Node): boolean {
   if (!ts.isNewExpression(node) || node.expression.getText() !== 'Date') return false
   return node.arguments?.some((argument) => !ts.isSpreadElement(argument)) === true
+}
+
+/** Reports the nodes of a file's syntax tree that `isViolation` accepts. */
+function findViolations(file: SourceFile, what: string, isViolation: (node: ts.Node) => boolean): string[] {
+  const violations: string[] = []
+  const visit = (node: ts.Node): void => {
+    if (isViolation(node)) violations.push(`${file.path} ${what}: ${node.getText().split('\n', 1)[0]}`)
+    else ts.forEachChild(node, visit)
+  }
+  visit(ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ESNext, true))
+  return violations
+}
+
+/** The name in `object.name` or `object['name']`, or else the empty string. */
+function memberName(node: ts.Node): string {
+  if (ts.isPropertyAccessExpression(node)) return node.name.text
+  const isLiteral = ts.isElementAccessExpression(node) && ts.isStringLiteralLike(node.argumentExpression)
+  return isLiteral ? (node.argumentExpression as ts.StringLiteral).text : ''
+}
+
+/** The name of the member that a node assigns to, unless that is a member of `this`. */
+function assignedName(node: ts.Node): string {
+  if (!ts.isBinaryExpression(node) || !/^[+|?]*=$/.test(node.operatorToken.getText())) return ''
+  return /^this\.\w+$/.test(node.left.getText()) ? '' : memberName(node.left)
+}
+
+function methodsOf(object: object | null): string[] {
+  if (object === null || object === Object.prototype) return []
+  const members = Object.entries(Object.getOwnPropertyDescriptors(object))
+  const own = members.flatMap(([name, { value }]) => (typeof value === 'function' ? name : []))
+  return [...own, ...methodsOf(Object.getPrototypeOf(object))]
+}
+
+const nodeMethods = new Set(
+  [process, console, ...[TLSSocket, Server, ChildProcess, Worker].map(({ prototype }) => prototype)].flatMap(methodsOf),
+)
+
+/**
+ * Reports the ways into what Node.js does not document: members and modules with an underscore, bindings, the symbols
+ * of an object, and the replacement of a method that has the name of one of Node.js.
+ */
+export function privateInterfaceViolations(file: SourceFile): string[] {
+  // abstract-level documents the methods that a database implements, and their names start with an underscore.
+  const isPrivate = (name: string) => /^_[a-z]/i.test(name) && !file.path.startsWith('level/')
+  // This file lists the symbols of the application's values, to refuse those that cannot be stored.
+  const mayListSymbols = file.path === 'base/values/value-check.ts'
+  return findViolations(file, 'uses a private interface', (node) => {
+    if (ts.isStringLiteralLike(node)) return /^(?:node:)?(?:_(?:http|stream|tls)_|internal\/)/.test(node.text)
+    if (ts.isBindingElement(node) && ts.isObjectBindingPattern(node.parent))
+      return isPrivate((node.propertyName ?? node.name).getText())
+    const name = memberName(node)
+    if (name === 'getOwnPropertySymbols') return !mayListSymbols
+    if (name === 'binding') return node.getText().startsWith('process')
+    return isPrivate(name) || replacesMethod(node)
+  })
+}
+
+/** Without types, a method shows by the function that replaces it, or by the usual name of its object. */
+function replacesMethod(node: ts.Node): boolean {
+  if (!nodeMethods.has(assignedName(node))) return false
+  const { left, right } = node as ts.BinaryExpression
+  const owner = /(?:process|console|socket|server|child|worker|std(?:out|err)|prototype)\.\w+$/i
+  return ts.isFunctionLike(right) || owner.test(left.getText())
+}
+
+/** Reports a change to a finished message or stack, and a replacement that looks for an option in backticks. */
+export function rewritingViolations(file: SourceFile): string[] {
+  // This file only appends.
+  if (file.path === 'base/message-text.ts') return []
+  return findViolations(file, 'rewrites a message', (node) => {
+    if (['message', 'stack'].includes(assignedName(node))) return true
+    if (!ts.isCallExpression(node) || !['replace', 'replaceAll'].includes(memberName(node.expression))) return false
+    const pattern = node.arguments[0]?.getText() ?? ''
+    return /\b(?:message|messageOf|stack)\b/.test(node.expression.getText()) || /^['"/].*`[\w(]/.test(pattern)
+  })
 }
 
 /** Reports a file that has no comment before its first line of code. */
