@@ -1,12 +1,12 @@
 /**
- * The commands `restore` and `verify`, for backups and archives.
+ * The commands `restore`, `verify` and `key-id`, for backups and archives.
  *
  * Invariant: a restore that fails or is interrupted removes a local store that it has created. One that is killed leaves
  * a directory that opens only for another restore.
  */
-
 import { readdir, rm, rmdir, stat } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
+import { keysOf } from '../backup/archive/settings.js'
 import type { BackupSummary, RestoreInput, RestoreOptions, RestoreSummary } from '../backup/restore.js'
 import { describePoint } from '../backup/restore-from.js'
 import type { RestoreSource } from '../base/archive-types.js'
@@ -158,4 +158,18 @@ async function verifyAll({ from, ...options }: RestoreSource, print: Output['out
       warn('verify', 'the timelines are not one line, so a restore needs --cluster')
   })
   return `${from} is intact`
+}
+
+/** Shows which keys are configured without revealing them. */
+export const keyId: Command = {
+  usage: '',
+  summary: 'Prints the id of each encryption key in QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE, in their order.',
+  options: {},
+  arguments: 0,
+  examples: ['quorate key-id'],
+  run: async () => {
+    const keys = keysOf(encryptionIn(process.env))
+    if (keys.length === 0) throw new InvalidArgumentError('Expected QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE')
+    return keys.map((await import('../backup/archive/envelope.js')).keyIdOf).join('\n')
+  },
 }

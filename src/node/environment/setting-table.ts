@@ -1,10 +1,15 @@
 /** The flags of `quorate serve` with their help texts, and all variables that `open` and the commands read. */
+
+import { InvalidArgumentError } from '../../base/errors.js'
+import { minTaskHeapBytes } from '../../mapreduce/api/limits.js'
 import { defaultLimits } from '../../protocol/limits.js'
-import { taskHeapHelp } from './task-heap.js'
 
 const limit = (what: string, defaultValue: number) => `${what}, the same on all nodes; default: ${defaultValue}`
 
 export const transportHelp = 'the module of your own transport; default: QUORATE_TRANSPORT, or else TCP'
+
+export const taskHeapHelp =
+  'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M, if memory allows'
 
 export const serveOptions = {
   id: "this node's id; default: the only node in --bootstrap",
@@ -85,3 +90,13 @@ export const pathVariables = [
   ...['data', 'archive', 'archive-key-file', 'restore', 'jobs', 'job-storage', 'zone'].map(variableOf),
   ...credentialFiles,
 ]
+
+/** Parses `--task-heap`, which `run` and `serve` share, into bytes. `M`, `MB` and `MiB` all mean 1024 × 1024 bytes. */
+export function parseTaskHeap(text: string | undefined, label = '--task-heap'): number | undefined {
+  if (text === undefined) return undefined
+  const [, number, unit = ''] = /^(\d{1,13}(?:\.\d+)?) ?(?:([kmg])(?:i?b)?)?$/i.exec(text) ?? []
+  const bytes = Math.ceil(Number(number) * 1024 ** ['', 'k', 'm', 'g'].indexOf(unit.toLowerCase()))
+  if (!Number.isSafeInteger(bytes) || bytes < minTaskHeapBytes)
+    throw new InvalidArgumentError(`Expected ${label} to be a size of at least 16M, such as 800M or 2G, got "${text}"`)
+  return bytes
+}

@@ -16,7 +16,7 @@ import { checkNodeId } from '../../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../../transport/tcp/options.js'
 import type { ClientOptions, MemberOptions } from '../options.js'
 import { type Flags, SettingReader } from './setting-reader.js'
-import { parseTaskHeap } from './task-heap.js'
+import { parseTaskHeap } from './setting-table.js'
 
 /** The port of the first initial member that is listed without an address. */
 const firstPort = 7001
