@@ -82,8 +82,10 @@ describe("a member's identity", function () {
       const { clusterId } = peer.status()
       const addressOfA = () => peer.cluster.nodes().find(({ id }) => id === 'a')!.address
       const unmounted = `serve --bootstrap a=${a} --data unmounted`
-      await site.expectFailure(unmounted, /--cluster-id forbids.*NO_DATA/, { QUORATE_CLUSTER_ID: clusterId })
-      await site.expectFailure(unmounted, new RegExp(`--cluster-id ${clusterId} and --seeds.*SECOND_CLUSTER`))
+      await site.expectFailure(unmounted, /`clusterId` forbids.* --cluster-id, --seeds\] \(NO_DATA/, {
+        QUORATE_CLUSTER_ID: clusterId,
+      })
+      await site.expectFailure(unmounted, new RegExp(`--cluster-id ${clusterId}, --seeds.*SECOND_CLUSTER`))
       await site.expectFailure(`${unmounted} --listen ${elsewhere}`, /SECOND_CLUSTER/)
 
       await cp(join(site.directory, 'a'), join(site.directory, 'copy'), { recursive: true })
@@ -99,7 +101,9 @@ describe("a member's identity", function () {
       await site.serve(`--bootstrap a=${a} --data new --cluster-id ${clusterId} --seeds ${b}`)
       const get = `get order --seeds ${a}`
       expect((await endOf(site.command(get, { QUORATE_CLUSTER_ID: clusterId }))).out).to.include('paid')
-      await site.expectFailure(get, /but QUORATE_CLUSTER_ID is/, { QUORATE_CLUSTER_ID: '0123456789abcdef' })
+      await site.expectFailure(get, /but `clusterId` is.* QUORATE_CLUSTER_ID\]/, {
+        QUORATE_CLUSTER_ID: '0123456789abcdef',
+      })
     }))
 
   it('keeps a sole voter unready while its address leads elsewhere, unless all peers are down', () =>

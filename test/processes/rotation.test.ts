@@ -172,7 +172,7 @@ describe('a cluster of quorate serve under load', () => {
     const transport = tcp({ tls })
     const client = await start(files(old, old, oldCa), transport)
     await roll(files(old, old, ca))
-    await roll(files(old, next, ca), 'QUORATE_TLS_KEY does not match')
+    await roll(files(old, next, ca), 'one key pair [command line: QUORATE_TLS_KEY, QUORATE_TLS_CERT]')
     await roll(files(next, next, ca))
     transport.secure({ tls: next!.get('operator')! })
     await roll(files(next, next, nextCa))

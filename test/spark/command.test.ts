@@ -63,7 +63,7 @@ describe('quorate run --engine spark', () => {
       expect(await errorOf('own.mjs', 'in.txt')).to.include('cannot be bundled for Spark: own.mjs:3: Could not resolve')
       expect(await errorOf('sort', '/dev/null')).to.include('/dev/null, which is a pipe or a device')
       expect(await errorOf('sort', 'absent.txt')).to.include('The input absent.txt cannot be read')
-      expect(await errorOf('sort', 'in.txt', '--separator', ';')).to.include('--separator applies only to')
+      expect(await errorOf('sort', 'in.txt', '--separator', ';')).to.match(/`separator` applies only to.* --separator/)
       expect(await project.leftovers()).to.deep.equal([])
       expect(await errorOf('sort', 'in.txt')).to.include('spark-submit ended with exit code 3: JAVA_HOME is not set. ')
     })

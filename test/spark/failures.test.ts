@@ -21,7 +21,7 @@ describe('a job on Spark', () => {
       expect(ownError).to.match(/^quorate run: may\.csv:902: "FR,N\/A": /)
       expect(code).to.equal(1)
       expect(error.split(' on node ')[0]).to.equal(ownError)
-      const [, log] = /^[^\n]*\. Spark's log is in (\S+) \(TASK_FAILED\)\n$/.exec(error)!
+      const [, log] = /^[^\n]*\. Spark's log is in (\S+) \[command line: .*\] \(TASK_FAILED\)\n$/.exec(error)!
       expect(await readFile(log!, 'utf8'))
         .to.include('Running Spark version')
         .and.include('at parseNumber')
@@ -44,7 +44,9 @@ describe('a job on Spark', () => {
     return withProject({ 'own.mjs': job, 'in.txt': lines(300, String) }, async (project) => {
       const words = 'own.mjs in.txt --out out --split-bytes 100 --skip-bad-records 2'.split(' ')
       const { error } = await project.run([...words, ...project.flags()])
-      expect(error).to.include('More than 2 bad records (--skip-bad-records)').and.include('TOO_MANY_BAD_RECORDS')
+      expect(error)
+        .to.include('More than 2 bad records')
+        .and.match(/ --skip-bad-records.*\] \(TOO_MANY_BAD_RECORDS/)
       expect(existsSync(project.path('out'))).to.equal(false)
     })
   })
