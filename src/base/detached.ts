@@ -3,18 +3,29 @@
  * gives every timer, socket and promise the context of its creator. Work that outlives a call, or serves other callers
  * too, would otherwise act as the request that happened to start it, and keep that request in memory.
  *
- * Node.js has no public way to create an empty context, so this work gets the context in which the package was imported.
- * That is empty, unless the first import happened during a request.
- *
- * Invariants:
- * 1. Detached work never gets the context of a caller.
- * 2. No code of the application runs directly in `root`, where `enterWith` would change it for all later work.
+ * Invariant: no code of the application runs directly in `root`, where `enterWith` would change it for all later work.
  */
 import { AsyncResource } from 'node:async_hooks'
 
+/** Where a resource keeps its contexts. With `--no-async-context-frame`, it has one property for each storage. */
+const contextProperties: readonly unknown[] = ['kResourceStore', 'context_frame']
+
 const createResource = () => new AsyncResource('quorate', { requireManualDestroy: true })
 
-let root = createResource()
+/**
+ * This is the package's only use of a private interface of Node.js, which has no public way to create an empty context.
+ * A snapshot of the import's context would not do: a package that is first imported during a request would run every
+ * queue job as that request. If Node.js renames the properties, test/base/context.test.ts fails, and background work
+ * gets the context of the import, but still never that of a later caller.
+ */
+function createRoot(): AsyncResource {
+  const resource = createResource()
+  for (const key of Object.getOwnPropertySymbols(resource))
+    if (contextProperties.includes(key.description)) Reflect.set(resource, key, undefined)
+  return resource
+}
+
+const root = createRoot()
 let hasCallers = true
 
 /** Declares that the application makes no calls in this thread, so that its timers have no context to lose. */
@@ -22,17 +33,12 @@ export function declareOwnThread(): void {
   hasCallers = false
 }
 
-/** Removes a known part of the import's context from later work. `exit` calls its function without that part. */
-export function excludeFromDetached(exit: (create: () => AsyncResource) => AsyncResource): void {
-  root = detached(() => exit(createResource))
-}
-
 /** Like `detached`, at less cost, for a function that only starts a timer. The timer has a context of its own. */
 export function detachedTimer<Timer>(start: () => Timer): Timer {
   return hasCallers ? root.runInAsyncScope(start) : start()
 }
 
-/** Calls `work` at once, in its own copy of the import's context. A caller that awaits the result keeps its context. */
+/** Calls `work` at once, in an empty context of its own. A caller that awaits the result keeps its context. */
 export function detached<Result>(work: () => Result): Result {
   const resource = root.runInAsyncScope(createResource)
   try {

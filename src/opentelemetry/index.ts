@@ -4,7 +4,6 @@
  */
 
 import type { TracerProvider } from '@opentelemetry/api'
-import { excludeFromDetached } from '../base/detached.js'
 import { checkSurplus, noOptions, takeOptions } from '../base/options/options.js'
 import { tracing } from '../base/tracing.js'
 import { api, loadApi } from './api.js'
@@ -37,8 +36,6 @@ export function enableTracing(options: TracingOptions = noOptions): () => void {
   checkSurplus('enableTracing', 1, arguments)
   const { includeKeys = false, tracerProvider } = takeOptions(tracingShape, options)
   loadApi()
-  // If the package was imported within a span, background work would otherwise join that trace for ever.
-  excludeFromDetached((create) => api.context.with(api.ROOT_CONTEXT, create))
   const tracer = new SpanTracer((tracerProvider as TracerProvider | undefined) ?? api.trace, includeKeys)
   tracing.tracer = tracer
   return () => {

@@ -3,7 +3,6 @@ import { join } from 'node:path'
 import { context, propagation, SpanKind, SpanStatusCode, trace } from '@opentelemetry/api'
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node'
 import { expect } from 'chai'
-import { detached, excludeFromDetached } from '../../src/base/detached.js'
 import { fromKv, type Node, openLocal, toArray } from '../../src/index.js'
 import { enableTracing } from '../../src/opentelemetry/index.js'
 import { cronCoordinator } from '../../src/plugins/cron.js'
@@ -51,14 +50,6 @@ describe('tracing', () => {
     await client.close()
     await cluster.close()
     for (const api of [trace, context, propagation]) api.disable()
-  })
-
-  it('keeps background work out of the span within which the package was imported', async () => {
-    // This gives background work the context that such an import would have left.
-    excludeFromDetached((create) => trace.getTracer('application').startActiveSpan('import', create))
-    expect(detached(() => trace.getActiveSpan())).to.have.property('name', 'import')
-    disable = enableTracing()
-    expect(detached(() => trace.getActiveSpan())).to.equal(undefined)
   })
 
   for (const kind of ['member', 'client', 'local store', 'store in memory'])

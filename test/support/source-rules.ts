@@ -389,8 +389,9 @@ const nodeMethods = new Set(
 export function privateInterfaceViolations(file: SourceFile): string[] {
   // abstract-level documents the methods that a database implements, and their names start with an underscore.
   const isPrivate = (name: string) => /^_[a-z]/i.test(name) && !file.path.startsWith('level/')
-  // This file lists the symbols of the application's values, to refuse those that cannot be stored.
-  const mayListSymbols = file.path === 'base/values/value-check.ts'
+  // The first lists the symbols of the application's values, to refuse those that cannot be stored. The second is the
+  // one exception to the rule: without it, queue jobs could run in the context of another user's request.
+  const mayListSymbols = ['base/values/value-check.ts', 'base/detached.ts'].includes(file.path)
   return findViolations(file, 'uses a private interface', (node) => {
     if (ts.isStringLiteralLike(node)) return /^(?:node:)?(?:_(?:http|stream|tls)_|internal\/)/.test(node.text)
     if (ts.isBindingElement(node) && ts.isObjectBindingPattern(node.parent))

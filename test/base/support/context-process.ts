@@ -19,9 +19,8 @@ function request<Result>(name: string, work: () => Result | Promise<Result>): Pr
   )
 }
 
-// Background work has the context of the import, and must have no other.
-const imported = {}
-const quorate = await storage.run(imported, () => import('../../../src/index.js'))
+// The module loader keeps the context of an import alive, so this one is checked in a job instead.
+const quorate = await storage.run({}, () => import('../../../src/index.js'))
 const { Queue } = await import('../../../src/queue/index.js')
 const { tcp } = await import('../../../src/transport/tcp.js')
 
@@ -47,7 +46,7 @@ for (const [kind, { kv, locks }] of Object.entries({ member, client, local })) {
       await using first = kv.watch()
       await Promise.all([first.ready, storage.run({}, () => kv.watch().ready)])
     },
-    worker: () => queue.work(() => storage.getStore() !== imported && inherited.push(`${kind} handler`)),
+    worker: () => queue.work(() => storage.getStore() && inherited.push(`${kind} import`)),
     job: async () => queue.result(await queue.add(1, { id: 'job' })),
   }
   for (const [use, work] of Object.entries(uses)) open.push(await request<unknown>(`${kind} ${use}`, work))
