@@ -105,6 +105,13 @@ describe('the status of a local store', () => {
       expect(store.status()).to.include({ failure, failureScope: 'node' })
     }))
 
+  it('blames a failure, and not a timeout, for the lack of a last restore point', () =>
+    withStore('local', async (store) => {
+      ;(store as LocalStore).fail(new Error('the disk is gone'))
+      await store.close()
+      expect(store.status().archive?.closeError).to.equal('the store had stopped serving')
+    }))
+
   it('appears in the JSON and the metrics without the fields of a node', () =>
     withStore('local', async (store) => {
       const { nodeId, clusterId, local } = JSON.parse((await get(store, '/json'))[1])

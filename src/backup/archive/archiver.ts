@@ -150,6 +150,7 @@ export class Archiver {
    * close, and then has no majority.
    */
   async finish(): Promise<void> {
+    const hasStopped = this.#closed.signal.aborted
     this.#closingSinceMs = this.#runtime.wallClockMs()
     this.#closingAfter = this.#record?.progress.sequence
     this.#tenure?.finish()
@@ -160,7 +161,8 @@ export class Archiver {
     this.close()
     // The last member to close has no majority, and cannot tell whether another one has stored the last point.
     if (isStored || !(isAlone || this.#record?.isStuck || this.#tenure?.hasWaitingLastPoint)) return
-    this.#closeError = this.status().error ?? `archiving took longer than ${timeoutMs} ms`
+    const reason = hasStopped ? 'the store had stopped serving' : `archiving took longer than ${timeoutMs} ms`
+    this.#closeError = this.status().error ?? reason
     const text = `the latest writes may be missing from the archive until archiving resumes: ${this.#closeError}`
     this.#archived.onNotice('warn', text, { code: 'ARCHIVE_FAILED' })
   }
