@@ -54,8 +54,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, options.clusterId)
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
-    const context = { nodeId, runtime, router, messenger }
-    const channel = new DirectChannel({ ...context, local: null })
+    const channel = new DirectChannel({ runtime, messenger, router, local: null })
     const { links } = channel
     const client = createKvClient(options, {
       runtime,
@@ -67,14 +66,17 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     watchPeers(messenger, router, notices, links)
     closers.unshift(() => links.close())
     closers.unshift(() => client.close())
-    const noLocalState = { self: null, local: () => undefined, store: async () => {} }
     const keeper: MapKeeper = new MapKeeper({
-      ...context,
+      runtime,
+      messenger,
+      router,
       client,
       links,
       hints: seeds,
       refreshIntervalMs,
-      ...noLocalState,
+      self: null,
+      local: () => undefined,
+      store: async () => {},
     })
     closers.unshift(() => keeper.close())
     keeper.start()
@@ -96,14 +98,28 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     })
     const opened = assembleNode(
       {
-        ...context,
+        nodeId,
+        runtime,
+        messenger,
+        router,
         client,
         keeper,
         checkState,
         closers,
         tasks,
         createHealth: (runningJobs) =>
-          new NodeHealth({ ...context, transport, notices, links, member: null, runningJobs, thread: false }),
+          new NodeHealth({
+            nodeId,
+            runtime,
+            messenger,
+            router,
+            transport,
+            notices,
+            links,
+            member: null,
+            runningJobs,
+            thread: false,
+          }),
       },
       options,
     )
