@@ -15,7 +15,7 @@ const createResource = () => new AsyncResource('quorate', { requireManualDestroy
 /**
  * This is the package's only use of a private interface of Node.js, which has no public way to create an empty context.
  * A snapshot of the import's context would not do: a package that is first imported during a request would run every
- * queue job as that request. If Node.js renames the properties, test/base/context.test.ts fails, and background work
+ * queue job as that request. If Node.js renames the properties, test/base/detached.test.ts fails, and background work
  * gets the context of the import, but still never that of a later caller.
  */
 function createRoot(): AsyncResource {
