@@ -1,7 +1,7 @@
 /**
- * IndexGuarding guards the indexes that were created without guards (protocol/keys/index-guards.ts). The leader of the meta group
- * does so once for those from before protocol version 5, and records that in the map. Any leader does so for those that
- * a client of 0.4.0 creates later.
+ * IndexGuarding guards the indexes that were created without guards (protocol/keys/index-guards.ts). The leader of the
+ * meta group does so once for those from before protocol version 5, and records that in the map. Any leader does so for
+ * those that a client of 0.4.0 creates later.
  *
  * Invariant: the work can be interrupted and repeated, and several nodes can do it at once.
  */

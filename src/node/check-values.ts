@@ -104,8 +104,8 @@ function stateOf(directory: string | URL): string {
 const unusedDescriptor = 2 ** 31 - 1
 
 /**
- * Throws QuorateError `OPEN_FAILED` if the permission model of Node.js disables `fsync`, without which no data directory
- * may open. It tries the call, because `--permission-audit` only reports it.
+ * Throws QuorateError `OPEN_FAILED` if the permission model of Node.js disables `fsync`, without which no data
+ * directory may open. It tries the call, because `--permission-audit` only reports it.
  */
 export function checkPermissionModel({ openDatabase }: { openDatabase?: unknown }): void {
   if (process.permission === undefined || openDatabase !== undefined) return

@@ -141,9 +141,10 @@ export function isRestoring(
 }
 
 /**
- * @internal Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying its log
- * after a crash, and would answer a stale read from its empty state. Groups that were added later have no initial shards
- * and no restore. A current leader has applied everything, so a group that was recovered without data still serves.
+ * @internal Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying
+ * its log after a crash, and would answer a stale read from its empty state. Groups that were added later have no
+ * initial shards and no restore. A current leader has applied everything, so a group that was recovered without data
+ * still serves.
  */
 export function lagsBehindRestore(
   { group, machine, isCurrent }: ServedReplica,

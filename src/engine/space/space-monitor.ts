@@ -131,7 +131,9 @@ export class SpaceMonitor {
 
 /** The space on the volume of a data directory. */
 export interface DiskSpaceStatus {
-  /** `low` is an early warning. `full` means that the free space has fallen below the reserve, and not recovered yet. */
+  /**
+   * `low` is an early warning. `full` means that the free space has fallen below the reserve, and not recovered yet.
+   */
   readonly state: 'ok' | 'low' | 'full'
   /** The free bytes that are kept in reserve; 0 with `diskReserve: false`. */
   readonly reserveBytes: number

@@ -3,7 +3,8 @@
  * (docs/internals/indexes.md). This file has what the replicas and their clients share. Keys are Latin-1 strings.
  *
  * Invariants:
- * 1. A guard is only a hint, and the view's catalog decides (view/indexes/guards.ts). One guard too many is therefore safe.
+ * 1. A guard is only a hint, and the view's catalog decides (view/indexes/guards.ts). One guard too many is therefore
+ *    safe.
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
 import { getOrCreate } from '../../base/get-or-create.js'

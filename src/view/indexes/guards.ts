@@ -1,5 +1,6 @@
 /**
- * Keeps the guard of a view (../../protocol/keys/index-guards.ts) in line with its catalog. None of it needs the application's functions.
+ * Keeps the guard of a view (../../protocol/keys/index-guards.ts) in line with its catalog. None of it needs the
+ * application's functions.
  *
  * Invariants:
  * 1. A record says `isGuarded` only after the guard has been set for a revision of the catalog that lists it.

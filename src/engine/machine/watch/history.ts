@@ -1,6 +1,7 @@
 /**
  * WatchHistory retains the recent writes of a group's shards for watchers: one event per effective write, in revision
- * order, up to a size limit. It covers only shards that are watched, or recently were (protocol/entries/history-entries.ts).
+ * order, up to a size limit. It covers only shards that are watched, or recently were
+ * (protocol/entries/history-entries.ts).
  *
  * Invariants:
  * 1. For each shard it holds either no events, or every event from its oldest revision to the shard's current one. A
