@@ -283,9 +283,7 @@ function createServices(resources: Resources, options: MemberOptions, settings: 
   return { space, backups, digests, channel, relay, client, expiry, downtime }
 }
 
-/**
- * Creates the keeper of the cluster map, the control loops that act on the map, and the membership that starts them.
- */
+/** Creates the keeper of the cluster map, the control loops that act on it, and the membership that starts them. */
 function createControl(
   resources: Resources,
   options: MemberOptions,

@@ -5,9 +5,9 @@
  *     ready/DUE/ID           a plain job; DUE is when it becomes due (15 digits, milliseconds since the Unix epoch)
  *     jobs/PRIORITY/DUE/ID   a tracked job: one with an id of the caller's or options of its own, or one that was moved
  *     status/ID              the current key of a tracked job, or its result
- *     taken/ID               a worker's claim on a job, which expires unless the worker renews it
- *     (protocol/keys/reserved-keys.ts) alone/ID               a marker with a TTL that workers of 0.2.0 stored; it is
- *     ignored cancelled/ID           tells the worker of a running job to stop; the value is the revision of the job
+ *     taken/ID               a worker's claim on a job, which expires unless the worker renews it (reserved-keys.ts)
+ *     alone/ID               a marker with a TTL that workers of 0.2.0 stored; it is ignored
+ *     cancelled/ID           tells the worker of a running job to stop; the value is the revision of the job
  *     failed/ID              a dead-lettered job
  *
  * A lane is a range of jobs that sort by due time. The plain jobs are one lane. Each priority has two: the second holds

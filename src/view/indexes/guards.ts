@@ -1,5 +1,5 @@
 /**
- * Keeps the guard of a view (../../protocol/keys/index-guards.ts) in line with its catalog. None of it needs the
+ * Keeps the guard of a view (protocol/keys/index-guards.ts) in line with its catalog. None of it needs the
  * application's functions.
  *
  * Invariants:
