@@ -35,8 +35,12 @@ const verdictOn = (record: IndexRecord | undefined, release: Release) =>
   record?.functions?.[digestOf({ name: '', isUnique: false, indexKeyOf: indexFunctions[release] })]
 
 /** Lists the releases whose function agrees with a built index, according to its record. */
-export const releasesOf = (record: IndexRecord | undefined): Release[] =>
+const releasesOf = (record: IndexRecord | undefined): Release[] =>
   releases.filter((release) => record?.state === 'ready' && verdictOn(record, release) === 'agrees')
+
+/** Chooses a release that may use an index. After another function's write, none may be known to agree. */
+export const readerOf = (record: IndexRecord | undefined): Release =>
+  releasesOf(record)[0] ?? releases.find((release) => verdictOn(record, release) !== 'differs') ?? 'first'
 
 export const recordIn = (catalog: string | undefined): IndexRecord | undefined =>
   catalog === undefined ? undefined : currentRecords(JSON.parse(catalog) as Catalog)[0]

@@ -18,7 +18,7 @@ import { TransactionRequests } from '../../../src/shard/client/transactions/requ
 import { Router } from '../../../src/shard/router.js'
 import { rootOf } from '../../../src/view/indexes/index-layout.js'
 import type { Store } from '../../../src/view/store.js'
-import { IndexLedger, type Item, indexFunctions, mayLackEntry, recordIn, releasesOf } from '../checks/index-ledger.js'
+import { IndexLedger, type Item, indexFunctions, mayLackEntry, readerOf, recordIn } from '../checks/index-ledger.js'
 import { besideViewsPrefix, keysPerView, type PlannedIndexCall, type Release, viewPrefixes } from '../index-plan.js'
 import type { SimulatedNetwork } from '../network.js'
 import type { Seams } from '../seams.js'
@@ -174,7 +174,7 @@ export class NodeIndexes {
     for (const [view, prefix] of viewPrefixes.entries()) {
       const catalog = await kv.get(fromLatin1(rootOf(prefix)), wait)
       const record = recordIn(catalog && toLatin1(catalog.value))
-      const release = releasesOf(record)[0] ?? 'first'
+      const release = readerOf(record)
       const indexed = viewOf(kv, view, release)
       const stored = await collect(indexed.scan(wait))
       const items = stored.filter(({ value }) => value.number !== undefined)
