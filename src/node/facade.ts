@@ -166,7 +166,10 @@ export abstract class Facade<
    * console.log(problems, failure) // [] null
    */
   status(): Status {
-    return this.#parts.health.status()
+    const { noun, health, shutdown } = this.#parts
+    const status = health.status()
+    if (!shutdown.hasStarted || status.isClosed) return status
+    return { ...status, problems: [`the ${noun} is shutting down`, ...status.problems] }
   }
 
   /**

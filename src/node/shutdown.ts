@@ -76,8 +76,12 @@ export class Shutdown {
     this.#client = client
   }
 
+  get hasStarted(): boolean {
+    return this.#running !== undefined
+  }
+
   throwIfStarted(): void {
-    if (this.#running !== undefined) throw shuttingDown()
+    if (this.hasStarted) throw shuttingDown()
   }
 
   /** Later calls share the first one's result. */

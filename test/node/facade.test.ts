@@ -75,6 +75,22 @@ for (const role of roles)
         false,
       ))
 
+    it('has a problem while `shutdown` waits for running work', () =>
+      withStore(role, async (store) => {
+        const [started, finish] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()]
+        const work = store.lock('report').run(() => {
+          started.resolve()
+          return finish.promise
+        })
+        await started.promise
+        const shutdown = store.shutdown()
+        const { problems } = store.status()
+        finish.resolve()
+        await Promise.all([work, shutdown])
+        expect(problems).to.deep.equal([`the ${noun} is shutting down`])
+        expect(store.status().problems).to.include(`the ${noun} is closed`).and.not.include(problems[0])
+      }))
+
     it('says that the store is closed from the call of `close` on', () =>
       withStore(role, async (store) => {
         const closing = store.close()
