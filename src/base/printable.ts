@@ -40,3 +40,8 @@ export function printableKey(key: Uint8Array): string {
   const rest = shown === text ? '' : `… (${key.length} bytes)`
   return (isText ? printable(JSON.stringify(shown)) : `0x${shown}`) + rest
 }
+
+/** Quotes text if necessary, so that a POSIX shell takes it as one word, and executes nothing in it. */
+export function shellWord(text: string): string {
+  return /^[\w./:@+-][\w.,/:@+-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`
+}

@@ -7,8 +7,10 @@
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
  *    that program's code, and `check` exits with 3 if corruption remains.
  */
+
 import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf, QuorateError } from '../base/errors.js'
+import { likelyName } from '../base/options/messages.js'
 import { oneLine, printable } from '../base/printable.js'
 import { release } from '../base/protocol.js'
 import { checkVariables } from '../node/environment/variable-checks.js'
@@ -91,6 +93,7 @@ function parse(command: Command, argv: readonly string[]) {
       type: command.flags?.includes(option) ? 'boolean' : 'string',
       multiple: command.repeatable?.includes(option) ?? false,
     }
+  checkFlagNames(argv, options)
   let parsed: ReturnType<typeof parseArgs>
   try {
     parsed = parseArgs({ args: [...argv], options, allowPositionals: true })
@@ -103,6 +106,15 @@ function parse(command: Command, argv: readonly string[]) {
     throw new InvalidArgumentError(`Expected ${command.usage ? `the arguments ${command.usage}` : 'no arguments'}`)
   const values = Object.entries(parsed.values).map(([name, value]) => [name, [value].flat().join(valueSeparator)])
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
+}
+
+/** Node.js would advise passing the unknown flag as an argument. That suits only a word with one dash, such as -5. */
+function checkFlagNames(argv: readonly string[], options: NonNullable<ParseArgsConfig['options']>): void {
+  for (const token of parseArgs({ args: [...argv], options, strict: false, tokens: true }).tokens) {
+    if (token.kind !== 'option' || !token.rawName.startsWith('--') || Object.hasOwn(options, token.name)) continue
+    const likely = likelyName(token.name, Object.keys(options))
+    throw new InvalidArgumentError(`Unknown option '${token.rawName}'${likely ? `: did you mean --${likely}?` : ''}`)
+  }
 }
 
 /** Formats any thrown value on one line, with those of `flags` that it concerns, and with its code. */

@@ -6,7 +6,9 @@
  * 1. The message itself never changes.
  * 2. If a message advises an option for running jobs that the command lacks, the addition says so.
  */
+
 import { type NamedOption, optionsNamedIn } from '../base/message-text.js'
+import { shellWord } from '../base/printable.js'
 import { jobShapes } from '../mapreduce/api/option-shapes.js'
 import { flagFor, hintOf, variableFor } from '../node/environment/option-settings.js'
 
@@ -52,7 +54,5 @@ function argumentOf(literal: string | undefined): string {
     (found) => found[1] ?? found[2]!,
   )
   const text = strings.length === 0 ? literal : strings.join(',').replace(/\\([\\'"])/g, '$1')
-  if (text === '') return ' none'
-  if (/^[\w-][\w.,-]*$/.test(text)) return ` ${text}`
-  return text.includes("'") ? ` "${text}"` : ` '${text}'`
+  return ` ${text === '' ? 'none' : shellWord(text)}`
 }

@@ -43,7 +43,7 @@ export interface JobStatus {
   readonly phase: 'map' | 'reduce'
   /** The number of finished tasks in this phase. */
   readonly done: number
-  /** The number of all tasks in this phase. */
+  /** The number of all tasks in this phase. It is 0 until the job's first task has finished. */
   readonly total: number
   /** The time since the job started on this node, in milliseconds. */
   readonly elapsedMs: number

@@ -10,7 +10,7 @@ export function archiveProblems(archive: ArchiveStatus | undefined): string[] {
   if (archive === undefined || archive.ageMs <= maxAgeMs) return []
   const { to, lastPointAtMs, isCopyingBase, error } = archive
   const since = lastPointAtMs === null ? 'yet' : `since ${formatDateMs(lastPointAtMs)}`
-  const reason = error ?? (isCopyingBase ? 'a base copy is in progress' : 'the archiver is behind')
+  const reason = error ?? (isCopyingBase ? 'a base copy is in progress' : 'the archiver is behind, or a clock is wrong')
   return [`the archive ${to} has no restore point ${since}: ${reason}`]
 }
 

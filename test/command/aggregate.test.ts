@@ -54,8 +54,8 @@ describe('quorate run aggregate', () => {
       })
       expect(failed.error).to.include('bad.csv:4: "N/A;b"')
       expect(failed.error)
-        .to.include('The file was read as CSV with')
-        .and.include(`--separator ';', --header-line 2, --quote '"'`)
+        .to.include(`The file was read as CSV with separator: ';', headerLine: 2, quote: '"'`)
+        .and.include('--separator, --header-line]')
     }))
 
   it('refuses wrong flags before it reads anything', async () => {

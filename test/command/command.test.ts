@@ -150,6 +150,7 @@ describe('npx quorate', () => {
       const missing = join(directory, 'missing')
       const wrong: [string[], string][] = [
         [['gte', 'k'], 'Unknown command "gte"'],
+        [['get', 'k', '--seed', 'a'], "Unknown option '--seed': did you mean --seeds?"],
         [['get', 'k'], 'Expected either --seeds or --local'],
         [['get', '--local', directory], 'Expected the arguments <key>'],
         [['scan', 'a', 'b', '--local', directory], 'Expected the arguments [<prefix>]'],

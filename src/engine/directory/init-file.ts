@@ -7,9 +7,11 @@
  * 1. The file is deleted only once the directory's identity is durable, so an interrupted first start can be repeated.
  * 2. It is deleted before the store serves anything, so it permits one store.
  */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { RefusedError } from '../../base/errors.js'
+import { shellWord } from '../../base/printable.js'
 
 export const initFileIn = (location: string): string => join(location, 'quorate-init')
 
@@ -17,7 +19,7 @@ export const hasInitFile = (location: string): boolean => existsSync(initFileIn(
 
 /** Ends an error message. The file is named too, because an image may have no way to run the command. */
 export const initAdvice = (location: string): string =>
-  `run "quorate init ${location}" once, or create the empty file ${initFileIn(location)}`
+  `run "quorate init ${shellWord(location)}" once, or create the empty file ${initFileIn(location)}`
 
 export function lacksInitError(location: string): RefusedError {
   return new RefusedError(

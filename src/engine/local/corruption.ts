@@ -1,14 +1,14 @@
 /** Words the errors with which a local store reports corruption. It has no other copy, so they name the remedy. */
 import { warnOfFailure } from '../../base/background.js'
 import { CorruptionError, messageOf, QuorateError } from '../../base/errors.js'
-import { printable } from '../../base/printable.js'
+import { printable, shellWord } from '../../base/printable.js'
 import { UnknownVersionError } from '../storage/metadata/local-identity.js'
 
 const maxWarnings = 100
 
 /** Returns a `CORRUPTION` error with the same key, which also says what to do about the store in `location`. */
 export function withRemedy(error: CorruptionError, location: string): CorruptionError {
-  const remedy = `close the store, and save what is readable with: quorate salvage ${printable(location)} FILE`
+  const remedy = `close the store, and save what is readable with: quorate salvage ${printable(shellWord(location))} FILE`
   return new CorruptionError(`${error.message}; ${remedy}`, 'CORRUPTION', { key: error.key, cause: error })
 }
 

@@ -444,7 +444,7 @@ export class Coordinator {
       const loadError = this.#nodes.all.find((node) => node.loadError !== undefined)?.loadError
       const names = stagesOf(job).map((stage) => stage.job)
       const missing = `${names.length === 1 ? 'a job' : 'all of the jobs'} ${names.join(', ')}`
-      const message = `No node has ${missing}: register each job in \`jobs\` on a member or local store whose \`workers\` is not 0`
+      const message = `No node has ${missing}: register each job in \`jobs\` on a member or local store that has workers, or start one with \`quorate serve --workers 2 --jobs NAME=FILE\``
       this.#fail(loadError ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
     } else if (isIdle) {
       const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable, and that this is not a client with restricted permissions`

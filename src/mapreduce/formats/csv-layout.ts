@@ -167,7 +167,7 @@ function mayBeDump(sample: Buffer, separator: string): boolean {
   return (hasNulls || separator === '\t') && text.matchAll(/\\(.?)/gs).every((match) => known.includes(match[1]!))
 }
 
-/** Describes a layout by the options that would select it. */
+/** Describes a layout by the options that would select it. They are no advice, so they stand without backticks. */
 export function describeLayout({
   separator,
   headerLine,
@@ -186,5 +186,5 @@ export function describeLayout({
     extraCells !== undefined && extraCells !== 'fail' && `extraCells: '${extraCells}'`,
   ]
   const columns = separator === noSeparator ? ' of one column' : ''
-  return `read as CSV${columns} with ${options.flatMap((option) => (option ? `\`${option}\`` : [])).join(', ')}`
+  return `read as CSV${columns} with ${options.filter(Boolean).join(', ')}. If that is wrong, set \`separator\` or \`headerLine\``
 }

@@ -139,7 +139,9 @@ export class ObjectSink implements Sink {
         `The output ${this.#url} is not empty, and ${JSON.stringify(foreign)} in it is not part of a job's output: choose another path`,
       )
     if (success !== undefined && !this.#overwrite)
-      throw new OutputExistsError(`The output ${this.#url} exists: choose another path, or set \`overwrite\``)
+      throw new OutputExistsError(
+        `The output ${this.#url} exists: choose another path, delete its objects, or set \`overwrite\``,
+      )
     return state
   }
 

@@ -65,7 +65,9 @@ export async function checkReplaceable(path: string, overwrite: boolean): Promis
     throw refusal(`is not empty, and ${JSON.stringify(foreign.name)} in it is not part of a job's output`)
   refuseReservedPath(path)
   if (entries.length > 0 && !overwrite)
-    throw new OutputExistsError(`The output directory ${path} is not empty: choose another path, or set \`overwrite\``)
+    throw new OutputExistsError(
+      `The output directory ${path} is not empty: choose another path, delete the directory, or set \`overwrite\``,
+    )
   return entries.length > 0
 }
 
