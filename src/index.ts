@@ -22,7 +22,6 @@ export type {
 export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
 export type { Durations } from './base/histogram.js'
-export type { NamedOption } from './base/message-text.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { NoticeCode, NoticeFields } from './base/notice-fields.js'
 export type { PartialOptions } from './base/options/option-kinds.js'

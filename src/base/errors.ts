@@ -25,7 +25,7 @@
 
 import { inspect, types } from 'node:util'
 import type { ErrorCode } from './error-codes.js'
-import { type NamedOption, optionsNamedIn } from './message-text.js'
+import { optionsNamedIn } from './message-text.js'
 
 /** Options that the constructor of every quorate error accepts. */
 export interface QuorateErrorOptions {
@@ -65,10 +65,11 @@ export class QuorateError extends Error {
   }
 
   /**
-   * The options and arguments that the message names in backticks, in its order. A program that has names of its own
-   * for them, such as flags, can look them up and show them beside the message.
+   * The options and arguments that the message names in backticks, in its order. `name` is a name or a path, such as
+   * `tls.cert`, and `value` is the JavaScript literal that the message gives for it, if any. A program that has names
+   * of its own for them, such as flags, can look them up and show them beside the message.
    */
-  get namedOptions(): readonly NamedOption[] {
+  get namedOptions(): readonly { readonly name: string; readonly value?: string }[] {
     return optionsNamedIn(this.message)
   }
 
