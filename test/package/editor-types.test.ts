@@ -25,7 +25,7 @@ const notOptions = [
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
   'ArchiveStatus BackupProgress BackupSummary ConditionFailedError CorruptFile NoticeFields ShutdownResult',
-  'LocalStatus TimelineReport',
+  'LocalStatus QuorateError TimelineReport',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
