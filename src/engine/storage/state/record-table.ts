@@ -145,7 +145,7 @@ export class RecordTable {
     const deltaBytes = bytes - slot.bytes
     this.#bytes += deltaBytes
     if (this.#isFrozen(slot)) slot.frozen = slot.record
-    // Whoever stores the same object again has changed it in place, or will.
+    // A caller that stores the frozen object again modifies it in place, which would alter the flush in progress.
     invariant(
       record !== slot.frozen || record === null || record.isShared === true,
       'A record that is being flushed must be copied before it changes',
