@@ -10,7 +10,9 @@ import type { ArchiveProcessArgument, Peaks } from './archive-process.js'
 import type { CellOptions, CellResult } from './load.js'
 import { median } from './report.js'
 import { memberNames } from './systems.js'
+import { reportNode } from './versions.js'
 
+reportNode()
 const [part, kind] = process.argv.slice(2)
 if (!/^(?:writers|growth) (?:local|cluster)$/.test(`${part} ${kind}`))
   throw new Error('Expected the arguments writers or growth, and local or cluster')

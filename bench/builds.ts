@@ -1,44 +1,42 @@
 /**
- * Builds earlier commits, so that they can be measured beside the current code. A commit is built by its own script,
- * with its own LevelDB and the installed dependencies, and is cached in `node_modules/.cache`.
+ * Builds earlier commits, so that they can be measured beside the current code. The tests' builds of releases would not
+ * do, because they are not bundled and use the stock LevelDB.
  *
- * Invariant: the entry module of a build is written last, so an interrupted build is repeated.
+ * Invariant: a commit is built by its own script with the dependencies of its own lock file, and runs with those. A
+ * later change of the project's tools or dependencies therefore neither breaks it nor changes its speed.
  */
 import { execFile } from 'node:child_process'
-import { existsSync } from 'node:fs'
-import { cp, mkdtemp, rm, symlink, writeFile } from 'node:fs/promises'
+import { cp, mkdtempDisposable, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath, pathToFileURL } from 'node:url'
+import { pathToFileURL } from 'node:url'
 import { promisify } from 'node:util'
+import { commitFiles } from '../test/support/released-build.js'
 
 const run = promisify(execFile)
-const repository = fileURLToPath(new URL('../../', import.meta.url))
+const entry = `export { openNode } from 'quorate'
+export { tcp } from 'quorate/transport/tcp'
+export { Queue } from 'quorate/queue'
+`
 
-/** Resolves to the URL of a module that exports `openNode`, `tcp` and `Queue` of a commit. */
+/** Resolves to the URL of a module that exports `openNode`, `tcp` and `Queue` of a commit. The build is cached. */
 export async function buildCommit(commit: string, progress: (line: string) => void): Promise<string> {
-  const { stdout } = await run('git', ['rev-parse', '--verify', `${commit}^{commit}`], { cwd: repository }).catch(
-    (cause: unknown) => Promise.reject(new Error(`git does not find the commit ${commit}`, { cause })),
-  )
-  const cached = join(repository, 'node_modules/.cache/quorate-builds', stdout.trim())
-  const entry = join(cached, 'entry.js')
-  if (existsSync(entry)) return pathToFileURL(entry).href
-  progress(`building ${commit}`)
-  // TypeScript does not resolve a package's own name below `node_modules`.
-  const cwd = await mkdtemp(join(tmpdir(), 'quorate-build-'))
-  try {
-    await symlink(join(repository, 'node_modules'), join(cwd, 'node_modules'))
-    await run('git', ['archive', '--output', join(cwd, 'sources.tar'), commit], { cwd: repository })
-    await run('tar', ['-xf', 'sources.tar'], { cwd })
-    await run('npm', ['run', 'build'], { cwd })
-    for (const name of ['package.json', 'dist']) await cp(join(cwd, name), join(cached, name), { recursive: true })
-  } finally {
-    await rm(cwd, { recursive: true, force: true })
+  const prepare = async (directory: string) => {
+    progress(`installing and building ${commit}`)
+    // The cache is below `node_modules`, where TypeScript does not resolve a package's own name.
+    await using work = await mkdtempDisposable(join(tmpdir(), 'quorate-build-'))
+    const npm = (...args: string[]) => run('npm', ['--prefix', work.path, ...args], { cwd: work.path })
+    await cp(directory, work.path, { recursive: true })
+    await npm('ci', '--include=dev', '--ignore-scripts', '--no-audit')
+    // A build that falls back to the stock LevelDB only warns.
+    const { stderr } = await npm('run', '--silent', 'build')
+    if (stderr !== '') progress(stderr.trim())
+    await npm('prune', '--omit=dev', '--ignore-scripts', '--no-audit')
+    for (const name of ['dist', 'node_modules'])
+      await cp(join(work.path, name), join(directory, name), { recursive: true, verbatimSymlinks: true })
+    await writeFile(join(directory, 'entry.js'), entry)
   }
-  const modules = { openNode: 'quorate', tcp: 'quorate/transport/tcp', Queue: 'quorate/queue' }
-  await writeFile(
-    entry,
-    Object.entries(modules).map(([name, from]) => `export { ${name} } from '${from}'\n`),
-  )
-  return pathToFileURL(entry).href
+  const directory = await commitFiles(commit, { name: 'installed', paths: ['.'], prepare })
+  if (directory === undefined) throw new Error(`git does not find the commit ${commit}`)
+  return pathToFileURL(join(directory, 'entry.js')).href
 }

@@ -14,6 +14,7 @@ import PQueue from 'p-queue'
 import { collectDocumentation } from '../examples/demo/corpus.js'
 import { freeAddresses, Workspace } from '../scripts/workspace.js'
 import { cpuSecondsWithChildren } from './job-costs.js'
+import { reportNode } from './versions.js'
 
 const root = fileURLToPath(new URL('../../', import.meta.url))
 const rounds = { tiny: 9, demo: 3 }
@@ -67,6 +68,7 @@ async function measure(workload: string, checkout: string, directory: string): P
 }
 
 async function compare(checkouts: readonly string[]): Promise<void> {
+  reportNode()
   const workspace = new Workspace('quorate-first-jobs')
   let runs = 0
   try {

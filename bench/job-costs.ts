@@ -1,6 +1,7 @@
 /** Measures the CPU time and the network traffic of nodes that run in this process. */
 import { readdirSync, readFileSync } from 'node:fs'
 import type { MemoryNetwork } from 'quorate/transport/memory'
+import { reportNode } from './versions.js'
 
 const rounds = 3
 
@@ -21,6 +22,7 @@ export function cpuSecondsWithChildren(): number {
 
 /** Runs the variants in turn, and prints the median round of each. */
 export async function compareCosts(variants: ReadonlyMap<string, () => Promise<unknown>>, network: MemoryNetwork) {
+  reportNode()
   const costs: { variant: string; cpuSeconds: number; megabytes: number }[] = []
   for (let round = 0; round < rounds; round++) {
     for (const [variant, act] of variants) {

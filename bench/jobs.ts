@@ -13,6 +13,7 @@ import { fileURLToPath } from 'node:url'
 import { Workspace } from '../scripts/workspace.js'
 import type { JobRun } from './job-process.js'
 import { watchTree } from './jobs/process-tree.js'
+import { reportNode, useProgram } from './versions.js'
 
 const rounds = Number(process.argv[4] ?? 3)
 const smallFiles = 20_000
@@ -82,7 +83,7 @@ const comparisons: Readonly<Record<string, Comparison>> = {
       write(join(directory, 'lines'), bytes, () => `${next(1e9).toString(36)} ${next(1e9)} ${next(1e9)} ${next(1e9)}\n`)
     },
     variants: (directory) => [
-      { name: 'GNU sort', command: `LC_ALL=C sort ${directory}/lines > $OUT` },
+      { name: 'GNU sort', command: `LC_ALL=C ${useProgram('sort')} ${directory}/lines > $OUT` },
       quorate('quorate', { job: 'sort-parts', input: [join(directory, 'lines')] }),
       quorate('quorate, built-in sort', { job: 'sort', input: [join(directory, 'lines')] }),
     ],
@@ -99,7 +100,7 @@ const comparisons: Readonly<Record<string, Comparison>> = {
       {
         name: 'mawk',
         command:
-          `mawk 'NR == FNR { name[$1] = $2; next } $1 in name { print name[$1] " " substr($0, length($1) + 2) }'` +
+          `${useProgram('mawk')} 'NR == FNR { name[$1] = $2; next } $1 in name { print name[$1] " " substr($0, length($1) + 2) }'` +
           ` ${directory}/customers ${directory}/orders > $OUT`,
       },
       quorate('quorate', { job: 'join', input: [join(directory, 'customers'), join(directory, 'orders')] }),
@@ -126,7 +127,8 @@ const comparisons: Readonly<Record<string, Comparison>> = {
       const run = `${quorateRun} ${job} ${directory}/text --out $OUT >/dev/null`
       const master = `--master 'local[*]' --conf spark.ui.enabled=false`
       const script = fileURLToPath(new URL('../../bench/jobs/words.py', import.meta.url))
-      const submit = `SPARK_LOCAL_IP=127.0.0.1 "\${SPARK_HOME:+$SPARK_HOME/bin/}spark-submit" ${master} ${script}`
+      const home = process.env['SPARK_HOME']
+      const submit = `SPARK_LOCAL_IP=127.0.0.1 "${useProgram('spark-submit', home ? join(home, 'bin') : undefined)}" ${master} ${script}`
       return [
         { name: 'quorate run', command: run },
         { name: '… --engine spark', command: `SPARK_LOCAL_IP=127.0.0.1 ${run} --engine spark ${master}` },
@@ -218,6 +220,7 @@ const selected =
   process.argv[3]?.split(',') ?? Object.keys(comparisons).filter((name) => !comparisons[name]!.isOptional)
 if (!(megabytes > 0) || selected.some((name) => comparisons[name] === undefined))
   throw new Error(`usage: node dist/bench/jobs.js [MB] [${Object.keys(comparisons).join(',')}] [ROUNDS]`)
+reportNode()
 const workspace = new Workspace('quorate-jobs')
 try {
   console.log(`load average ${loadavg()[0]!.toFixed(1)}, ${megabytes} MB, medians of ${rounds} rounds`)
@@ -228,8 +231,9 @@ try {
     prepare(directory, megabytes * 1e6)
     const costs = new Map<string, Cost[]>()
     const contents = new Set<string>()
+    const all = variants(directory)
     for (let round = 0; round < rounds; round++) {
-      for (const variant of variants(directory)) {
+      for (const variant of all) {
         const out = join(directory, 'out')
         costs.set(variant.name, [...(costs.get(variant.name) ?? []), await timed(variant.command, out)])
         if (round === 0 && !outputsDiffer) contents.add(await hashOutput(out))

@@ -12,6 +12,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { openLocal } from 'quorate'
 import { measureCalls, measureCount } from './load.js'
+import { reportNode } from './versions.js'
 
 const valueBytes = 4000
 const sampledKeys = 100_000
@@ -52,6 +53,7 @@ async function measure(location: string, keys: number): Promise<void> {
 const [script, ...args] = process.argv.slice(1)
 if (args[0] === '--measure') await measure(args[1]!, Number(args[2]))
 else {
+  reportNode()
   const location = mkdtempSync(join(tmpdir(), 'quorate-bench-'))
   try {
     let keys = 0

@@ -1,7 +1,7 @@
 /**
  * A load generator process. It is either a client of one of the systems, or a quorate node that can also generate load
- * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory`, those of
- * YCSB and the bank and, for a quorate node, `status` and those of its application (busy/application.ts).
+ * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `first-calls`, `memory`,
+ * those of YCSB and the bank and, for a quorate node, `status` and those of its application (busy/application.ts).
  */
 
 import * as quorate from 'quorate'
@@ -14,7 +14,7 @@ import { BankClient, type BankStore } from './bank/client.js'
 import { applicationHandlers } from './busy/application.js'
 import { contentionHandlers } from './contention/client.js'
 import { indexHandlers } from './indexes/client.js'
-import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
+import { type CellOptions, type CellTimes, fill, measure, measureFirst, type Operations, preload } from './load.js'
 import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
@@ -101,6 +101,7 @@ function serveOperations(operations: Operations, close: () => Promise<void>, mor
       preload: (keys?: number) => preload(operations, keys),
       fill: (bytes: number) => fill(operations, bytes),
       measure: (cell: CellOptions) => measure(operations, cell),
+      'first-calls': (operation: 'put' | 'get') => measureFirst(operations, operation),
       memory: memoryStatus,
       ...more,
     },

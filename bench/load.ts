@@ -51,6 +51,8 @@ export const keyCount = 100_000
 export const valueBytes = 100
 /** The number of entries per scan. */
 const scanEntries = 100
+/** The number of calls that are timed in a new process. */
+const firstCalls = 2000
 
 /** The eight-byte keys, which are the same for every system and are built before timing starts. */
 const keys: readonly Uint8Array[] = Array.from({ length: keyCount }, (_, number) => makeKey(number))
@@ -114,7 +116,7 @@ class Samples {
 }
 
 /** Resolves to undefined if no operation of a cell completed. The cell may run in another process. */
-export function unlessStalled(cell: Promise<CellResult>): Promise<CellResult | undefined> {
+export function unlessStalled<Result>(cell: Promise<Result>): Promise<Result | undefined> {
   return cell.catch((error: Error) =>
     error.message.includes('No operation completed') ? undefined : Promise.reject(error),
   )
@@ -154,11 +156,7 @@ export function measure(
 
   const each: Record<OperationName, () => Promise<unknown>> = {
     put: () => operations.put(randomKey(count), randomValue(options.valueBytes)),
-    get: async () => {
-      const value = await operations.get(randomKey(count))
-      if (value?.length !== valueBytes)
-        throw new Error(`A get resolved to ${value?.length ?? 'no'} bytes, expected ${valueBytes}`)
-    },
+    get: () => verifiedGet(operations, randomKey(count)),
     scan: async () => {
       const found = await operations.scan?.(randomKey(count - scanEntries), scanEntries)
       if (found !== scanEntries) throw new Error(`A scan returned ${found} entries, expected ${scanEntries}`)
@@ -172,24 +170,40 @@ export function measure(
   return measureCalls(each[options.operation], options, nowMs)
 }
 
-/** Runs one cell of any operation. */
+/** Measures one caller's first puts, or its first gets, which read the keys of those puts. */
+export function measureFirst(operations: Operations, operation: 'put' | 'get'): Promise<CellResult> {
+  let next = 0
+  const put = () => operations.put(keyOf(next++), randomValue())
+  const get = () => verifiedGet(operations, keyOf(next++))
+  return measureCount(operation === 'put' ? put : get, firstCalls, 1)
+}
+
+async function verifiedGet(operations: Operations, key: Uint8Array): Promise<void> {
+  const value = await operations.get(key)
+  if (value?.length !== valueBytes)
+    throw new Error(`A get resolved to ${value?.length ?? 'no'} bytes, expected ${valueBytes}`)
+}
+
+/** Runs one cell of any operation. `allCalls` includes those of the warm-up, and those that ended too late. */
 export async function measureCalls(
   once: () => Promise<unknown>,
   { callers, warmUpMs, durationMs }: CellTimes,
   nowMs = () => performance.now(),
-): Promise<CellResult> {
+): Promise<CellResult & { readonly allCalls: number }> {
+  let allCalls = 0
   const countFromMs = nowMs() + warmUpMs
   const endMs = countFromMs + durationMs
   const samples = new Samples(countFromMs)
   const caller = async () => {
     for (let startedMs = nowMs(); startedMs < endMs; startedMs = nowMs()) {
       await once()
+      allCalls++
       const doneMs = nowMs()
       if (doneMs >= countFromMs && doneMs <= endMs) samples.add(startedMs, doneMs)
     }
   }
   await Promise.all(Array.from({ length: callers }, caller))
-  return samples.summarize(durationMs)
+  return { ...samples.summarize(durationMs), allCalls }
 }
 
 /** Measures a fixed number of operations, without a warm-up. */

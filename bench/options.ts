@@ -49,7 +49,7 @@ export interface BenchOptions {
   /** Adds a second quorate cluster whose connections are encrypted with a secret. */
   readonly secured: boolean
   readonly json: boolean
-  /** Selects YCSB's core workloads on `records` records, in turn with etcd. */
+  /** Selects YCSB's core workloads and scans of ten records on `records` records, in turn with etcd. */
   readonly ycsb: boolean
   readonly records: number
   /** Selects transfers between accounts, in turn with etcd. */
@@ -59,6 +59,8 @@ export interface BenchOptions {
   readonly overload: boolean
   /** Selects the calls of a view with indexes, in turn with those of a plain view. */
   readonly indexes: boolean
+  /** Selects the processor time of semaphores, locks and indexes against simpler calls, in turn with `commits`. */
+  readonly cpu: boolean
   /** Selects reads at one point in time, in turn with etcd. */
   readonly reports: boolean
   /** Selects empty jobs of a queue, in turn with BullMQ. */
@@ -101,6 +103,7 @@ export interface BenchOptions {
 export const usage = `npm run bench -- [options]
 
 Measures throughput and latency. A cell is one system, one operation and one number of callers.
+With one caller and puts, it also times the first 2,000 puts and gets of a new process, on warm servers and new ones.
   --seconds N       measured duration of each cell (default 5)
   --warm-up N       unmeasured seconds before each cell (default 1)
   --settle N        unmeasured seconds of load from each client before the first cell (default 20)
@@ -112,10 +115,10 @@ Measures throughput and latency. A cell is one system, one operation and one num
                     etcd3 (etcd through the npm package etcd3), redis (one server, appendfsync always),
                     or the hash of an earlier commit, from 0.2.0 on, which is built once
   --secured         alternate with a second quorate cluster whose connections are encrypted with a secret
-  --json            print the results as JSON on the last line
+  --json            print the results and the versions as JSON on the last line
 
 Each of these runs a different benchmark instead:
-  --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
+  --ycsb            YCSB's load phase and workloads A to F, and scans of ten records, in turn with etcd
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --compare         puts, gets, locks, transfers, jobs and YCSB, in turn with the commits in --peer or else the last
                     release; fails if a row is slower (by default --rounds 48 --seconds 0.25 --warm-up 0.05)
@@ -125,6 +128,8 @@ Each of these runs a different benchmark instead:
   --waiters LIST    hand-overs of one lock among this many callers (16,1000), in one process and in three; uses --peer,
                     where redis stands for Redlock, which needs redlock and ioredis in NODE_PATH
   --indexes         lookups, puts, builds and deletions with two indexes, beside the same without indexes
+  --cpu             CPU time of a semaphore, a lock, and an index's count, scan and put, each against a simpler call;
+                    --peer may list commits (by default --rounds 3 --seconds 1 --settle 3)
   --overload        puts, transactions and locks at ten times the rate that three throttled nodes can serve
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
   --delayed N       with --queue, also measure a queue that holds N delayed jobs with 10,000 priorities
@@ -212,6 +217,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       bank: { type: 'boolean' },
       contention: { type: 'boolean' },
       indexes: { type: 'boolean' },
+      cpu: { type: 'boolean' },
       overload: { type: 'boolean' },
       reports: { type: 'boolean' },
       queue: { type: 'boolean' },
@@ -222,9 +228,11 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     },
   })
   const compare = values.compare ?? false
+  const cpu = values.cpu ?? false
   const named = values.peer?.split(',') ?? (compare ? [releaseCommits[lastRelease]] : [])
   const commits = named.filter((name) => /^[0-9a-f]{7,40}$/.test(name))
-  if (compare && commits.length < named.length) throw new Error('With --compare, --peer may list only commits')
+  if ((compare || cpu) && commits.length < named.length)
+    throw new Error('With --compare and --cpu, --peer may list only commits')
   const peers = named
     .filter((name) => !commits.includes(name))
     .map((name): Peer => {
@@ -267,6 +275,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     values.secured ||
     ycsb ||
     bank ||
+    cpu ||
     values.indexes ||
     values.contention ||
     reports ||
@@ -278,15 +287,16 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     bank,
     contention: values.contention ?? false,
     indexes: values.indexes ?? false,
+    cpu,
     overload: values.overload ?? false,
     reports,
     queue,
     busy: busy ? parts : undefined,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
-    seconds: numberOption('seconds', values.seconds ?? (compare ? '0.25' : ycsb ? '2' : '5'), 0.1),
+    seconds: numberOption('seconds', values.seconds ?? (compare ? '0.25' : cpu ? '1' : ycsb ? '2' : '5'), 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (compare ? '0.05' : ycsb ? '0.5' : '1'), 0),
-    settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
+    settleSeconds: numberOption('settle', values.settle ?? (cpu ? '3' : '20'), 0.1),
     callers: (values.callers ?? (ycsb || bank || reports || queue ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),

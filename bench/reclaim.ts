@@ -14,7 +14,9 @@ import { parseArgs } from 'node:util'
 import { ClassicLevel } from 'classic-level'
 import { openLocal, openNode } from '../src/index.js'
 import { tcp } from '../src/transport/tcp.js'
+import { reportNode } from './versions.js'
 
+reportNode()
 const { values: flags } = parseArgs({
   options: {
     system: { type: 'string', default: 'local' },

@@ -1,10 +1,11 @@
 /** Aggregates the cells of all rounds into the table and the JSON report: medians, ranges and ratios. */
-import type { CellResult, OperationName } from './load.js'
+import type { CellResult } from './load.js'
 
 /** A cell of one round. */
 export interface Measurement extends CellResult {
   readonly system: string
-  readonly op: OperationName
+  /** An operation, or a description of the first calls of a new process. */
+  readonly op: string
   readonly callers: number
   /** Log writes (fsyncs) of all servers during the cell, or undefined if the system does not report them. */
   readonly logWrites: number | undefined
@@ -12,7 +13,7 @@ export interface Measurement extends CellResult {
 
 export interface Row {
   readonly system: string
-  readonly op: OperationName
+  readonly op: string
   readonly callers: number
   readonly opsPerSecond: number
   readonly p50Ms: number
@@ -22,7 +23,7 @@ export interface Row {
 
 export interface Ratio {
   readonly peer: string
-  readonly op: OperationName
+  readonly op: string
   readonly callers: number
   readonly ratio: number
 }

@@ -6,6 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { reportNode } from './versions.js'
 
 const programs = {
   'an empty program': '',
@@ -43,6 +44,7 @@ function measure(program: string): Usage {
   }
 }
 
+reportNode()
 const rounds = Array.from({ length: Number(process.argv[2] ?? 15) }, () => Object.values(programs).map(measure))
 const median = (program: number, field: keyof Usage): number =>
   rounds.map((round) => round[program]![field]).sort((a, b) => a - b)[rounds.length >> 1]!

@@ -5,9 +5,8 @@
  * 1. Servers run with their default settings, except that etcd's database may grow beyond 2 GB.
  * 2. `stop` stops every process.
  */
-import { accessSync, constants } from 'node:fs'
 import { mkdir, readFile } from 'node:fs/promises'
-import { delimiter, join } from 'node:path'
+import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { LoadProcessArgument, LoadProcessStatus } from './load-process.js'
@@ -163,19 +162,6 @@ export async function quorateSystem(
       await Promise.all(members.map((member) => member.stop()))
     },
   }
-}
-
-/** Searches the PATH for a program, and returns undefined if it is not found. */
-export function findProgram(name: string): string | undefined {
-  for (const directory of (process.env['PATH'] ?? '').split(delimiter)) {
-    try {
-      accessSync(join(directory, name), constants.X_OK)
-      return join(directory, name)
-    } catch {
-      // Try the next directory.
-    }
-  }
-  return undefined
 }
 
 /**

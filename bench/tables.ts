@@ -7,12 +7,11 @@
  */
 import { execFile } from 'node:child_process'
 import { open, readFile } from 'node:fs/promises'
-import { loadavg } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { SeededRandom } from '../src/testing/seeded-random.js'
-import { findProgram } from './systems.js'
+import { useProgram } from './versions.js'
 
 const tools = ['quorate', 'Miller', 'DuckDB', 'readline'] as const
 type Tool = (typeof tools)[number]
@@ -112,27 +111,19 @@ function normalize(output: string, { header }: Question): string {
     .join('\n')
 }
 
-function programOf(name: string): string {
-  const path = findProgram(name)
-  if (path === undefined)
-    throw new Error(`${name} was not found on the PATH. --tables needs python3, Miller (mlr) and DuckDB (duckdb).`)
-  return path
-}
-
 export async function measureTables(
   cwd: string,
   options: { readonly megabytes: number; readonly rounds: number; progress(line: string): void },
 ): Promise<TableCost[]> {
-  const python = programOf('python3')
+  const python = useProgram('python3')
   const programs: Readonly<Record<Tool, readonly string[]>> = {
     quorate: [process.execPath, fileURLToPath(new URL('../bundle/command/main.js', import.meta.url)), 'run'],
-    Miller: [programOf('mlr')],
-    DuckDB: [programOf('duckdb')],
+    Miller: [useProgram('mlr')],
+    DuckDB: [useProgram('duckdb')],
     readline: [process.execPath, '-e'],
   }
   await writeSales(join(cwd, 'plain.csv'), options.megabytes * 1e6, false)
   await writeSales(join(cwd, 'quotes.csv'), options.megabytes * 1e6, true)
-  options.progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
   const costs: TableCost[] = []
   for (const question of questions) {
     const seconds: Record<Tool, number[]> = { quorate: [], Miller: [], DuckDB: [], readline: [] }

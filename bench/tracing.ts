@@ -7,6 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { alignColumns, median } from './report.js'
+import { reportNode } from './versions.js'
 
 const rounds = 7
 const plain = 'const request = (work) => work()'
@@ -51,6 +52,7 @@ function measure({ setup, cwd }: (typeof rows)[number]): number[] {
   }
 }
 
+reportNode()
 const results = Array.from({ length: rounds }, () => rows.map(measure))
 const columns = ['put', 'get', 'scan of 64 entries']
 const lines = rows.map(({ name }, row) => [

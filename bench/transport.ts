@@ -10,6 +10,7 @@ import { parseArgs } from 'node:util'
 import { systemRuntime } from '../src/base/runtime.js'
 import { Channel, Messenger } from '../src/transport/rpc/messenger.js'
 import { tcp } from '../src/transport/tcp.js'
+import { reportNode } from './versions.js'
 
 const clusterId = Buffer.from('benchmrk')
 
@@ -97,6 +98,7 @@ async function main(): Promise<void> {
     await runResponder()
     return
   }
+  reportNode()
   const seconds = Number(values.seconds)
   const [child, peer] = await startResponder()
   const messenger = makeMessenger('asking')

@@ -12,6 +12,7 @@ import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { Workspace } from '../scripts/workspace.js'
 import { cpuSecondsWithChildren } from './job-costs.js'
+import { reportNode } from './versions.js'
 
 const customers = 50_000
 const changed = customers / 100
@@ -70,6 +71,7 @@ async function serve(build: string, directory: string): Promise<void> {
 async function compare(checkout: string | undefined): Promise<void> {
   const builds = new Map([['current', new URL('../src/', import.meta.url)]])
   if (checkout !== undefined) builds.set(checkout, pathToFileURL(join(checkout, 'dist/src/')))
+  reportNode()
   const workspace = new Workspace('quorate-view-rebuild')
   const servers: { name: string; child: ChildProcess }[] = []
   try {

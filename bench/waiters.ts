@@ -10,7 +10,9 @@ type Outcome = Pick<CellResult, 'opsPerSecond' | 'p50Ms' | 'maxMs'>
 /** Divides the callers among the processes. One that never gets the lock counts as zero. */
 async function measureIn(processes: readonly ChildHandle[], cell: CellOptions): Promise<Outcome> {
   const shares = processes.map((process, at) =>
-    unlessStalled(process.call('measure', { ...cell, callers: Math.floor((cell.callers + at) / processes.length) })),
+    unlessStalled(
+      process.call<CellResult>('measure', { ...cell, callers: Math.floor((cell.callers + at) / processes.length) }),
+    ),
   )
   const results = (await Promise.all(shares)).filter((result) => result !== undefined)
   return {

@@ -15,7 +15,8 @@ import { asBuffer } from '../src/base/bytes.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { median } from './report.js'
-import { findProgram, forkLoad, memberNames, redisSystem, until, untilElected } from './systems.js'
+import { forkLoad, memberNames, redisSystem, until, untilElected } from './systems.js'
+import { reportNode, useProgram } from './versions.js'
 
 const rounds = 5
 const patient = { timeoutMs: 600_000 }
@@ -68,9 +69,7 @@ const measure = (process: ChildHandle, cell: Partial<CellOptions>) =>
   })
 
 async function measureReads({ workspace, reader }: Cluster): Promise<void> {
-  const program = findProgram('redis-server')
-  if (program === undefined) throw new Error('This benchmark needs redis-server on the PATH')
-  const redis = await redisSystem(workspace, program)
+  const redis = await redisSystem(workspace, useProgram('redis-server'))
   const peer = (await redis.start())[0]!.process
   await peer.call('preload', 10_000)
   const view = reader.kv.view<{ text: string }>('flags/')
@@ -167,6 +166,7 @@ const parts: Record<string, () => Promise<void>> = {
     for (const isBehind of [false, true]) await withCluster((cluster) => measureTransfers(cluster, isBehind))
   },
 }
+reportNode()
 for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys(parts)) {
   if (!Object.hasOwn(parts, name)) throw new Error(`Expected one of ${Object.keys(parts).join(', ')}, got ${name}`)
   await parts[name]!()

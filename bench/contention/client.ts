@@ -1,5 +1,5 @@
 /**
- * The client side of the contention and overload benchmarks.
+ * The client side of the benchmarks of contention, overload and processor time.
  *
  * Invariant: an open loop starts calls by the clock, however many are pending, and reports how many it could start.
  */
@@ -32,6 +32,12 @@ function callsOf({ kv, locks }: Node, timeoutMs: number) {
   return {
     put: () => kv.put(`key/${pick()}`, value, options),
     lock: async () => (await locks.acquire(`lock/${pick()}`, options)).release(),
+    'put and delete': async (key = `once/${pick()}`) => {
+      await kv.put(key, value, options)
+      await kv.delete(key, options)
+    },
+    // It has more permits than any benchmark has callers.
+    semaphore: async () => (await locks.semaphore('wide', 1000).acquire(options)).release(),
     'hot transaction': () =>
       kv.transaction(async (tx) => tx.put('hot', `${numberOf(await tx.get('hot')) + 1}`), options),
     'hot update': () => kv.update('hot', (entry) => `${numberOf(entry) + 1}`, options),

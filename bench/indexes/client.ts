@@ -11,11 +11,24 @@ export const callNames = [
   'indexed put',
   'indexed put, new address',
 ] as const
+/** Only the benchmark of processor time makes the further calls. */
+export type IndexCallName =
+  (typeof callNames)[number] | 'indexed put, new city' | `${'view' | 'index'} ${'count' | 'scan'}`
 export const taskNames = ['clear', 'build', 'indexed clear', 'indexed destroy'] as const
 
 const records = 20_000
 const pick = () => Math.floor(Math.random() * records)
 const userOf = (id: number) => ({ email: `user${id}@example.org`, city: `city ${id % 100}`, name: 'x'.repeat(50) })
+
+function expectAll(found: number): void {
+  if (found !== records) throw new Error(`A read found ${found} records, expected ${records}`)
+}
+
+async function scanAll(entries: AsyncIterable<unknown>): Promise<void> {
+  let found = 0
+  for await (const _ of entries) found++
+  expectAll(found)
+}
 
 export function indexHandlers(kv: Store) {
   const plainOf = (prefix: string) => kv.view<ReturnType<typeof userOf>>(prefix)
@@ -35,14 +48,18 @@ export function indexHandlers(kv: Store) {
     'get and put': (id = pick()) => plain.get(`${id}`).then(() => plain.put(`${id}`, userOf(id))),
     'indexed put': (id = pick()) => users.put(`${id}`, userOf(id)),
     'indexed put, new address': () => movers.put(`${pick()}`, userOf(++lastId)),
+    'indexed put, new city': (id = pick()) => users.put(`${id}`, { ...userOf(id), city: userOf(pick()).city }),
+    'view count': async () => expectAll(await users.count()),
+    'index count': async () => expectAll(await users.indexes.city.count()),
+    'view scan': () => scanAll(users.scan()),
+    'index scan': () => scanAll(users.indexes.city.scan()),
   }
   return {
     'index-load': async () => {
       for (const { prefix } of [plain, users, movers]) await fill(prefix)
       for (const view of [users, movers]) await view.buildIndexes()
     },
-    'index-calls': (cell: CellTimes & { name: (typeof callNames)[number] }) =>
-      measureCalls(() => calls[cell.name](), cell),
+    'index-calls': (cell: CellTimes & { name: IndexCallName }) => measureCalls(() => calls[cell.name](), cell),
     /** Resolves to the keys per second. */
     'index-task': async ({ name }: { name: (typeof taskNames)[number] }) => {
       const view = indexedOf(`task ${++lastId}/`)

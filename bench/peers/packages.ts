@@ -2,14 +2,7 @@
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-export function requirePeer<Package>(name: string): Package {
-  try {
-    return createRequire(import.meta.url)(name)
-  } catch (cause) {
-    const remedy = 'Install it in a separate directory and add that to NODE_PATH.'
-    throw new Error(`The package ${name} was not found. ${remedy}`, { cause })
-  }
-}
+export const requirePeer: <Package>(name: string) => Package = createRequire(import.meta.url)
 
 /** Acquires and releases a lock that has no queue. It retries with Redlock's default delays, until `untilMs`. */
 export async function pollForLock(

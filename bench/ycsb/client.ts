@@ -22,7 +22,7 @@ export interface YcsbStore {
   range(gte: Uint8Array, lt: Uint8Array, limit: number): Promise<readonly Entry[]>
 }
 
-type Operation = 'read' | 'readLatest' | 'update' | 'insert' | 'scan' | 'readModifyWrite'
+type Operation = 'read' | 'readLatest' | 'update' | 'insert' | 'scan' | 'scanTen' | 'readModifyWrite'
 
 interface Workload {
   readonly description: string
@@ -31,12 +31,17 @@ interface Workload {
   readonly kinds: readonly [Operation, Operation]
 }
 
-/** The workloads in the order in which they run: those that insert records come last. */
+/** The workloads in the order in which they run: those that insert records come last. `ten` is not YCSB's. */
 export const workloads = {
   A: { description: '50 % reads, 50 % updates', share: 0.5, kinds: ['read', 'update'] },
   B: { description: '95 % reads, 5 % updates', share: 0.95, kinds: ['read', 'update'] },
   C: { description: 'reads', share: 1, kinds: ['read', 'read'] },
   F: { description: '50 % reads, 50 % read-modify-writes', share: 0.5, kinds: ['read', 'readModifyWrite'] },
+  ten: {
+    description: 'scans of ten records, as of a prefix, chosen uniformly',
+    share: 1,
+    kinds: ['scanTen', 'scanTen'],
+  },
   D: { description: '95 % reads of recent records, 5 % inserts', share: 0.95, kinds: ['readLatest', 'insert'] },
   E: { description: '95 % scans of 1 to 100 records, 5 % inserts', share: 0.95, kinds: ['scan', 'insert'] },
 } as const satisfies Record<string, Workload>
@@ -82,6 +87,7 @@ export class YcsbClient {
       update: () => this.#write(popular()),
       insert: () => this.#insert(),
       scan: () => this.#scan(popular(), 1 + Math.floor(random() * maxScanLength)),
+      scanTen: () => this.#scan(this.#sorted[10 * Math.floor(random() * Math.floor(records / 10))]!, 10),
       readModifyWrite: async () => {
         const record = popular()
         await this.#read(record)

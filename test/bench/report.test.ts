@@ -1,7 +1,7 @@
 /** Tests the benchmark's report, and its load generator against operations with known latencies. */
 import { expect } from 'chai'
 import { formatComparison } from '../../bench/compare.js'
-import { measure } from '../../bench/load.js'
+import { measure, measureCalls, measureFirst } from '../../bench/load.js'
 import { parseOptions } from '../../bench/options.js'
 import { formatTable, type Measurement, makeReport } from '../../bench/report.js'
 import { lastRelease, releaseCommits } from '../support/released-build.js'
@@ -97,6 +97,28 @@ describe('the closed loop of the benchmark', () => {
     expect(result).to.deep.include({ operations: 701, p50Ms: 7, longestStallMs: 1 })
     expect(result.opsPerSecond).to.be.closeTo(1001, 1)
     expect(result.maxMs).to.be.at.most(7)
+  })
+
+  it('also counts the calls outside the measured period, whose processor time was spent too', async () => {
+    let clockMs = 0
+    const result = await measureCalls(
+      async () => (clockMs += 3),
+      { callers: 1, warmUpMs: 10, durationMs: 10 },
+      () => clockMs,
+    )
+    expect(result).to.include({ operations: 3, allCalls: 7 })
+  })
+
+  it('times 2,000 first puts, and first gets that find their values', async () => {
+    const values = new Map<string, Uint8Array>()
+    const store = {
+      put: async (key: Uint8Array, value: Uint8Array) => values.set(`${key}`, value),
+      get: async (key: Uint8Array) => values.get(`${key}`),
+    }
+    expect(await measureFirst(store, 'get').catch(String)).to.match(/resolved to no bytes/)
+    for (const operation of ['put', 'get'] as const)
+      expect((await measureFirst(store, operation)).operations).to.equal(2000)
+    expect(values.size).to.equal(2000)
   })
 
   it('fails if an operation fails, or if a get finds nothing', async () => {

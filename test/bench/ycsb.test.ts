@@ -2,6 +2,7 @@
 import { expect } from 'chai'
 import { type Entry, type WorkloadName, YcsbClient, type YcsbStore } from '../../bench/ycsb/client.js'
 import { hashOf, keyOf, latest, scrambledZipfian, theta, zeta, zipfian } from '../../bench/ycsb/generators.js'
+import { headlineFiles } from '../../bench/ycsb/headline.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { newSeed } from '../support/seed.js'
 
@@ -46,6 +47,35 @@ describe("YCSB's generators", () => {
   })
 })
 
+describe('the pages that show the saved results', () => {
+  const figures = { opsPerSecond: 9, minOpsPerSecond: 9, maxOpsPerSecond: 9, p50Ms: 1, p99Ms: 2, cpuMicroseconds: 3 }
+  const rows = (['load', 'A', 'ten'] as const).map((workload, at) => ({
+    workload,
+    callers: 64,
+    quorate: figures,
+    etcd: figures,
+    ratio: 2 + at,
+  }))
+  const pages = () =>
+    headlineFiles(
+      { versions: { 'Node.js': '31.2.1', etcd: '4.10.6' }, rows },
+      { versions: { 'Node.js': '30.0.0' }, rows },
+    )
+
+  it('name the versions that were measured', () => {
+    const files = pages()
+    expect(files['README.md']).to.match(/\setcd\s4\.10\b.*\sNode\.js\s31\s/s)
+    expect(files['bench/README.md']).to.match(/with Node.js 31.2.1 and etcd 4.10.6\.\n.*with Node.js 30.0.0\.\n/s)
+    expect(files['bench/ycsb.svg']).to.include('Node.js 31.2.1 and etcd 4.10.6; ten times the data with Node.js 30.0.0')
+  })
+
+  it("keep a workload that is not YCSB's out of the headline", () => {
+    const files = pages()
+    expect(files['README.md']).to.include('2.0 to 3.0 times')
+    expect(files['bench/README.md']).to.include('| ten | 9 | 2 | 3 | 9 | 2 | 3 | 4.0 |')
+  })
+})
+
 describe('the YCSB client', () => {
   /** Loads 200 records, and returns the number of calls of each kind that 1,000 operations of a workload make. */
   async function run(workload: WorkloadName, alter: (store: YcsbStore) => Partial<YcsbStore> = () => ({})) {
@@ -81,6 +111,7 @@ describe('the YCSB client', () => {
     D: { reads: 950, inserts: 50 },
     E: { scans: 950, inserts: 50 },
     F: { reads: 1000, updates: 500 },
+    ten: { scans: 1000 },
   }
   for (const [workload, mix] of Object.entries<Record<string, number>>(mixes))
     it(`runs the mix of workload ${workload}`, async () => {
@@ -90,6 +121,18 @@ describe('the YCSB client', () => {
         expect(count, kind).to.be.closeTo(expected, 5 * Math.sqrt(expected * (1 - expected / 1000)))
       }
     })
+
+  it('scans each of the runs of ten records, and no other range', async () => {
+    const scans = new Set<string>()
+    await run('ten', (store) => ({
+      range: (gte, lt, limit) => {
+        scans.add(`${gte} ${limit}`)
+        return store.range(gte, lt, limit)
+      },
+    }))
+    const keys = Array.from({ length: 200 }, (_, record) => keyOf(record)).sort()
+    expect([...scans]).to.have.members(keys.filter((_, at) => at % 10 === 0).map((key) => `${key} 10`))
+  })
 
   const faults: Record<string, [WorkloadName, (store: YcsbStore) => Partial<YcsbStore>, RegExp]> = {
     'a missing value': ['C', () => ({ get: async () => undefined }), /is missing/],

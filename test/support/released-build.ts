@@ -62,11 +62,15 @@ export interface Extract {
 
 /** Returns a cached directory with files of a commit. The test is not run if the commit is unavailable. */
 export async function releasedFiles(context: Mocha.Context, commit: string, extract: Extract): Promise<string> {
+  return (await commitFiles(commit, extract)) ?? notRun(context, `git does not find commit ${commit}`)
+}
+
+/** Returns a cached directory with files of a commit, or undefined if the commit is unavailable. */
+export async function commitFiles(commit: string, extract: Extract): Promise<string | undefined> {
   const directory = join(cache, extract.name === undefined ? commit : `${commit}-${extract.name}`)
   if (existsSync(directory)) return directory
-  await run('git', ['cat-file', '-e', `${commit}^{commit}`], { cwd: repository }).catch(() =>
-    notRun(context, `git does not find commit ${commit}`),
-  )
+  const found = await run('git', ['cat-file', '-e', `${commit}^{commit}`], { cwd: repository }).catch(() => null)
+  if (found === null) return undefined
   await mkdir(cache, { recursive: true })
   const draft = await mkdtemp(`${directory}-`)
   try {
