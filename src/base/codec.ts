@@ -34,6 +34,11 @@ export class Writer {
     return this.#length
   }
 
+  /** The size of the memory that the writer keeps alive. */
+  get capacity(): number {
+    return this.#buffer.buffer.byteLength
+  }
+
   /** Makes room for this many more bytes. */
   reserve(bytes: number): void {
     const needed = this.#length + bytes
@@ -210,6 +215,17 @@ export class Reader {
   /** Reads length-prefixed bytes and returns a view of them. */
   bytes(): Uint8Array {
     return this.raw(this.varint())
+  }
+
+  /** Reads length-prefixed bytes and returns a copy of them. */
+  copiedBytes(): Buffer {
+    const source = this.#buffer
+    const start = this.skipBytes()
+    const length = this.#position - start
+    const copy = Buffer.allocUnsafe(length)
+    if (length > maxLoopedLength) asBuffer(source).copy(copy, 0, start, this.#position)
+    else for (let at = 0; at < length; at++) copy[at] = source[start + at]!
+    return copy
   }
 
   /** Skips these bytes if they come next, and returns whether they did. */

@@ -1,13 +1,21 @@
-/** PageContent accumulates the entries of one page of a scan, and knows when the page is full. */
+/**
+ * PageContent encodes the entries of one page of a scan as they are found, and knows when the page is full.
+ *
+ * Invariant: a page has its buffer to itself until its entries are taken. Later pages then reuse the buffer.
+ */
 import { fromLatin1 } from '../../base/bytes.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../protocol/messages/kv-protocol.js'
+import { Writer } from '../../base/codec.js'
+import { type EncodedPage, ScanForm, type ScanRequest } from '../../protocol/messages/kv-protocol.js'
+import { invariant } from '../../raft/invariant.js'
 import { recordPrefixLength } from '../storage/state/state-layout.js'
 import type { FoundRecord } from '../storage/state/state-scan.js'
-import { readValueFields, type ValueRecord } from './records/value-record.js'
+import { readValueFields, ValueRecord } from './records/value-record.js'
 
-export type Page = Omit<ScanPage, 'appliedIndex'>
-
-const noValue = new Uint8Array(0)
+const noEntries = new Uint8Array(0)
+/** The buffers that wait for their next page, and the limit of their total size. */
+const spareWriters: Writer[] = []
+const maxSpareBytes = 8 * 1024 * 1024
+let spareBytes = 0
 /**
  * A page of keys, or a count, reads the values too, because their checksums cover the keys. It blocks flushes
  * meanwhile, so it ends after this many bytes.
@@ -16,7 +24,7 @@ const maxReadBytes = 8 * 1024 * 1024
 
 export class PageContent {
   readonly #request: ScanRequest
-  readonly #entries: ScanEntry[] = []
+  #writer: Writer | undefined
   #count = 0
   #bytes = 0
   #readBytes = 0
@@ -46,7 +54,7 @@ export class PageContent {
     return this.#request.form !== ScanForm.count
   }
 
-  /** Adds the value with this store key, or with the key of its index entry. */
+  /** Adds the value with this store key, or with the key of its index entry. It keeps nothing of the record. */
   add(key: string, record: FoundRecord | undefined): void {
     const name = key.slice(recordPrefixLength)
     this.#last = name
@@ -55,13 +63,38 @@ export class PageContent {
     if (record instanceof Uint8Array) this.#readBytes += record.length
     if (!this.needsRecords) return
     const fields = record instanceof Uint8Array ? readValueFields(record) : (record as ValueRecord)
-    const value = this.#request.form === ScanForm.keys ? noValue : fields.value
-    this.#entries.push({ key: fromLatin1(name), version: fields.version, revision: fields.revision, value })
-    this.#bytes += value.length
+    this.#writer ??= takeWriter()
+    const writer = this.#writer.varint(name.length).latin1(name).varint(fields.version).varint(fields.revision)
+    if (this.#request.form === ScanForm.keys) return void writer.varint(0)
+    const valueBytes = fields instanceof ValueRecord ? fields.valueBytes : fields.value.length
+    writer.varint(valueBytes)
+    if (fields instanceof ValueRecord) fields.writeValue(writer)
+    else writer.raw(fields.value)
+    this.#bytes += valueBytes
   }
 
-  page(hasMore: boolean): Page {
-    const last = this.#last === null ? null : (this.#entries.at(-1)?.key ?? fromLatin1(this.#last))
-    return { entries: this.#entries, count: this.#count, last, more: hasMore }
+  page(hasMore: boolean): EncodedPage {
+    const last = this.#last === null ? null : fromLatin1(this.#last)
+    return { count: this.#count, last, more: hasMore, takeEntries: () => this.#takeEntries() }
   }
+
+  #takeEntries(): Uint8Array {
+    if (this.isEmpty || !this.needsRecords) return noEntries
+    const writer = this.#writer
+    invariant(writer !== undefined, 'The entries of a page may be taken only once')
+    this.#writer = undefined
+    if (spareBytes + writer.capacity <= maxSpareBytes) {
+      spareBytes += writer.capacity
+      spareWriters.push(writer)
+    }
+    return writer.view()
+  }
+}
+
+function takeWriter(): Writer {
+  const writer = spareWriters.pop()
+  if (writer === undefined) return new Writer(4096)
+  spareBytes -= writer.capacity
+  writer.reset()
+  return writer
 }

@@ -10,13 +10,13 @@
  */
 import { fnv1aOfLatin1, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { shardOfLatin1, shardOfRange } from '../../protocol/keys/sharding.js'
-import type { ScanRequest } from '../../protocol/messages/kv-protocol.js'
+import type { EncodedPage, ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import { lostValue } from '../storage/state/corrupt-record.js'
 import { recordPrefixLength, valueKeyOf, valuePrefix, valuesEnd } from '../storage/state/state-layout.js'
 import type { KeyRange, RangeRead, RecordVisitor } from '../storage/state/state-scan.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { maxSpanKeyLength, maxSpanKeys } from './key-spans.js'
-import { type Page, PageContent } from './page-content.js'
+import { PageContent } from './page-content.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import type { Values } from './values.js'
 
@@ -56,7 +56,11 @@ export class PageReader {
    * Reads a page of the keys in `shards`, of a store that has `shardCount` shards. The page has at most `maxEntries`
    * entries, and ends with the entry that takes it over `maxBytes`.
    */
-  async read(shards: readonly number[], shardCount: number, request: ScanRequest): Promise<Page | UnfinishedRead> {
+  async read(
+    shards: readonly number[],
+    shardCount: number,
+    request: ScanRequest,
+  ): Promise<EncodedPage | UnfinishedRead> {
     const content = new PageContent(request)
     const onlyShard = shardOfRange(request.gte, request.lt, shardCount)
     if (onlyShard !== undefined)
@@ -73,7 +77,7 @@ export class PageReader {
     content: PageContent,
     request: ScanRequest,
     isRequested: Uint8Array | null,
-  ): Promise<Page | UnfinishedRead> {
+  ): Promise<EncodedPage | UnfinishedRead> {
     const { reverse, maxBytes } = request
     const acceptsAll = isRequested === null || !isRequested.includes(0)
     const accepts = (key: string) =>
@@ -94,7 +98,7 @@ export class PageReader {
     let skippedKeys = 0
     let skippedBytes = 0
     const { gte, lt } = known?.rest ?? range
-    const read = { gte, lt, reverse, limit: content.capacity, pageBytes: maxBytes }
+    const read = { gte, lt, reverse, limit: content.capacity, pageBytes: maxBytes, isBorrowing: true }
     const visit: RecordVisitor = (key, record) => {
       last = key
       if (accepts(key)) {
@@ -179,7 +183,7 @@ export class PageReader {
   }
 
   /** Reads the keys from a shard's index, and looks up the value that each had at the time of the call. */
-  async #readShard(content: PageContent, request: ScanRequest, shard: number): Promise<Page | UnfinishedRead> {
+  async #readShard(content: PageContent, request: ScanRequest, shard: number): Promise<EncodedPage | UnfinishedRead> {
     const { gte, lt } = rangeOf(request, shardPrefix(shard, RecordType.value), shardPrefix(shard, RecordType.value + 1))
     const installs = this.#installs
     const earlier = this.#values.beginRead(shard)

@@ -7,13 +7,20 @@
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { Reader } from '../../base/codec.js'
 import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { contains, type TextRange, textRangeOf } from '../../protocol/keys/footprint.js'
-import { type ScanEntry, ScanForm, type ScanRequest } from '../../protocol/messages/kv-protocol.js'
+import {
+  type EncodedPage,
+  readScanEntries,
+  type ScanEntry,
+  ScanForm,
+  type ScanPage,
+  type ScanRequest,
+} from '../../protocol/messages/kv-protocol.js'
 import type { KeyExpiry } from '../../protocol/messages/pin-protocol.js'
 import type { KvMachine } from './kv-machine.js'
-import type { Page } from './page-content.js'
 import type { UnfinishedRead } from './page-reader.js'
 import type { OldVersion, OldVersions, Pin } from './pins/pin.js'
 import type { ValueRecord } from './records/value-record.js'
@@ -27,6 +34,7 @@ const noValue = new Uint8Array(0)
 
 /** The bound between the part of a range that a read has covered and the rest. It is null if there is no rest. */
 type Edge = string | null
+type Page = Omit<ScanPage, 'appliedIndex'>
 
 export class PinnedReader {
   readonly #machine: KvMachine
@@ -92,12 +100,12 @@ export class PinnedReader {
 
   /** Lays the old versions over a read of the current state, as far as both are complete. */
   #overlay(
-    current: Page | UnfinishedRead,
+    current: EncodedPage | UnfinishedRead,
     shards: readonly number[],
     request: ScanRequest,
   ): { entries: Iterable<ScanEntry>; edge: Edge } {
     const { reverse } = request
-    const found = 'rest' in current ? [] : current.entries
+    const found = 'rest' in current ? [] : readScanEntries(new Reader(current.takeEntries()), current.count)
     const readEdge = edgeOf(current, reverse)
     const limit = Math.max(request.maxEntries, 1)
     const versions = this.#versionsIn(rangeUpTo(request, readEdge), reverse, limit)
@@ -117,7 +125,7 @@ export class PinnedReader {
   }
 }
 
-function edgeOf(read: Page | UnfinishedRead, reverse: boolean): Edge {
+function edgeOf(read: EncodedPage | UnfinishedRead, reverse: boolean): Edge {
   if ('rest' in read) return toLatin1(reverse ? read.rest.lt! : read.rest.gte)
   return read.more ? edgeAfter(toLatin1(read.last!), reverse) : null
 }

@@ -21,7 +21,7 @@ import type { Limits } from '../../protocol/limits.js'
 import { admitRequest } from '../../protocol/messages/access.js'
 import { Consistency, ReplyStatus, type RequestHead, RequestKind } from '../../protocol/messages/kv-protocol.js'
 import type { Ownership } from '../../protocol/messages/ownership.js'
-import { emptyBody, ReplyCause, type ReplyTo } from '../../protocol/messages/replies.js'
+import { emptyBody, ReplyCause, type ReplyTo, replyWriter } from '../../protocol/messages/replies.js'
 import { encodeReservationResponse, readReservation } from '../../protocol/messages/transaction-protocol.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
@@ -101,11 +101,20 @@ export class KvService {
     if (request !== null) this.serve(request.head, request.payload, request.reply)
   }
 
-  /** Serves a request from this process, and replies immediately or later. It never throws. */
-  handle(head: RequestHead, payload: Uint8Array, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
-    this.serve(head, payload, (status, body) =>
-      reply(status, typeof body === 'function' ? body(new Writer()).view() : body),
-    )
+  /**
+   * Serves a request from this process, and replies immediately or later. It never throws. The next reply overwrites a
+   * borrowed body.
+   */
+  handle(
+    head: RequestHead,
+    payload: Uint8Array,
+    reply: (status: ReplyStatus, body: Uint8Array, isBorrowed?: boolean) => void,
+  ): void {
+    this.serve(head, payload, (status, body) => {
+      if (typeof body !== 'function') return reply(status, body)
+      replyWriter.reset()
+      reply(status, body(replyWriter).view(), true)
+    })
   }
 
   /** Serves a request from any process. */

@@ -11,6 +11,7 @@ import { CorruptionError } from '../../base/errors.js'
 import { textRangeOf } from '../../protocol/keys/footprint.js'
 import {
   Consistency,
+  type EncodedPage,
   ReplyStatus,
   type RequestHead,
   readScanRequest,
@@ -18,7 +19,6 @@ import {
   writeScanPage,
 } from '../../protocol/messages/kv-protocol.js'
 import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo } from '../../protocol/messages/replies.js'
-import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
@@ -35,7 +35,7 @@ const maxWaitingScans = 4096
 /** A page of the state at `appliedIndex`. A failed read resolves to its CorruptionError, or else to null. */
 interface PageRead {
   readonly appliedIndex: number
-  readonly page: Promise<Page | UnfinishedRead | CorruptionError | null>
+  readonly page: Promise<EncodedPage | UnfinishedRead | CorruptionError | null>
   /** Whether the page ends before a key that is locked. */
   readonly isTruncated: boolean
 }

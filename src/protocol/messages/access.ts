@@ -32,7 +32,7 @@ import {
   readScanRequest,
 } from './kv-protocol.js'
 import { encodePinStep, readPinnedRead, readPinStep } from './pin-protocol.js'
-import type { ReplyTo } from './replies.js'
+import { type ReplyTo, replyWriter } from './replies.js'
 import { readReservation, readValidation } from './transaction-protocol.js'
 import { readWatchRequest } from './watch-protocol.js'
 
@@ -153,9 +153,6 @@ function isRangeWithin(prefix: Buffer, { gte, lt }: KeyRange): boolean {
   // A scan of the whole prefix ends at `prefixEnd`, which does not itself start with the prefix.
   return startsWith(lt, prefix) || Buffer.compare(lt, prefixEnd(prefix) ?? Buffer.alloc(0)) <= 0
 }
-
-/** All replies share it, because the messenger copies what it sends. */
-const replyWriter = new Writer(4096)
 
 /**
  * Decodes a request, and enforces its sender's permissions. Returns null if it has refused the request. Throws

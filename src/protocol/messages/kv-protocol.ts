@@ -296,44 +296,48 @@ export interface ScanPage {
   readonly appliedIndex: number
 }
 
+/** A page as a replica has read it, with its entries in the form of a reply. */
+export interface EncodedPage extends Pick<ScanPage, 'count' | 'last' | 'more'> {
+  /** Returns the entries, which the next page that is read may overwrite. It can be called only once. */
+  readonly takeEntries: () => Uint8Array
+}
+
 export function writeScanPage(
   writer: Writer,
-  { entries, count, last, more }: Omit<ScanPage, 'appliedIndex'>,
+  page: EncodedPage | Omit<ScanPage, 'appliedIndex'>,
   appliedIndex: number,
 ): Writer {
-  let bytes = 32
-  for (const { key, value } of entries) bytes += key.length + value.length + 32
-  writer.reserve(bytes)
+  const { count, last, more } = page
+  const entries = 'entries' in page ? page.entries : page.takeEntries()
   writer
     .u8(more ? 1 : 0)
     .varint(count)
-    .varint(entries.length)
-  for (const entry of entries) {
-    writer.bytes(entry.key)
-    writeReadResult(writer, entry)
-  }
-  if (entries.length < count) writer.bytes(last!)
+    .varint(entries.length === 0 ? 0 : count)
+  if (entries instanceof Uint8Array) writer.raw(entries)
+  else for (const entry of entries) writeReadResult(writer.bytes(entry.key), entry)
+  if (entries.length === 0 && count > 0) writer.bytes(last!)
   return writer.varint(appliedIndex)
 }
 
+/** The keys and values are copies, which an application may keep and change. */
+export function readScanEntries(reader: Reader, count: number): ScanEntry[] {
+  const entries: ScanEntry[] = []
+  while (entries.length < count) {
+    const key = reader.copiedBytes()
+    const version = reader.varint()
+    if (version === 0) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
+    const revision = reader.varint()
+    entries.push({ key, value: reader.copiedBytes(), version, revision })
+  }
+  return entries
+}
+
+/** The page keeps nothing of the reader's bytes. */
 export function readScanPage(reader: Reader): ScanPage {
   const more = reader.u8() === 1
   const count = reader.varint()
-  const entries: ScanEntry[] = []
-  // `Buffer.subarray` would cost more than the rest of an entry.
-  const { buffer, byteOffset } = reader.raw(0)
-  const origin = byteOffset - reader.position
-  const readBytes = () => {
-    const start = reader.skipBytes()
-    return new Uint8Array(buffer, origin + start, reader.position - start)
-  }
-  for (let left = reader.count(4); left > 0; left--) {
-    const key = readBytes()
-    const version = reader.varint()
-    if (version === 0) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
-    entries.push({ key, version, revision: reader.varint(), value: readBytes() })
-  }
-  const last = entries.length < count ? reader.bytes() : (entries.at(-1)?.key ?? null)
+  const entries = readScanEntries(reader, reader.count(4))
+  const last = entries.length < count ? reader.copiedBytes() : (entries.at(-1)?.key ?? null)
   const appliedIndex = reader.varint()
   reader.end()
   return { entries, count, last, more, appliedIndex }

@@ -19,6 +19,8 @@ export const maxReadReplyBytes = 1024 * 1024
  */
 export const noSpacePrefix = 'NO_SPACE: '
 export const emptyBody = new Uint8Array(0)
+/** All replies share it, because the messenger and this process's own clients copy what they keep. */
+export const replyWriter = new Writer(4096)
 
 /**
  * The optional payload of the replies `overloaded`, `stopped` and `wrongGroup`: one byte that says why the node did not

@@ -13,7 +13,7 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { Reader, Writer } from '../../base/codec.js'
+import { Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { WaitOptions } from '../../kv/kv.js'
@@ -125,9 +125,9 @@ export class OperationSender {
       for (const route of this.#routes.values()) route.releaseHeld()
       this.#scheduleFlush()
     })
-    channel.onReply((requestId, status, body) => {
+    channel.onReply((requestId, status, body, _from, isBorrowed) => {
       if (this.#sent.get(requestId) === undefined) return this.failover.search.receive(requestId, status, body)
-      this.#replies.receive(requestId, status, new Reader(body))
+      this.#replies.receive(requestId, status, body, isBorrowed)
       return true
     })
   }

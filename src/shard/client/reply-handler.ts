@@ -8,8 +8,8 @@
  * 3. A write gets a new sequence number only if it is certain that no copy of it was applied.
  */
 
-import { asBuffer, toLatin1 } from '../../base/bytes.js'
-import type { Reader } from '../../base/codec.js'
+import { asBuffer, copyOf, toLatin1 } from '../../base/bytes.js'
+import { Reader } from '../../base/codec.js'
 import { CorruptionError, NoSpaceError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
 import { queueMicrotask } from '../../base/runtime.js'
@@ -110,11 +110,14 @@ export class ReplyHandler {
     this.#sent = options.sent
   }
 
-  receive(requestId: number, status: ReplyStatus, reader: Reader): void {
+  receive(requestId: number, status: ReplyStatus, body: Uint8Array, isBorrowed = false): void {
     const request = this.#sent.get(requestId)
     if (request === undefined) return
     // The request stays in flight until it times out, because an immediate retry would get the same reply.
     if (status > ReplyStatus.moved) throw new CorruptionError(`Unknown reply status ${status}`, 'MALFORMED')
+    // Only a page is decoded into copies. Other results are views of the reply.
+    const isPage = status === ReplyStatus.done && request.kind === RequestKind.scan
+    const reader = new Reader(isBorrowed && !isPage ? copyOf(body) : body)
     if (status === ReplyStatus.done) this.#onSuccess(request, reader)
     else this.#onFailure(request, status, reader)
   }

@@ -26,7 +26,11 @@ import { firstProbeId, type LinkListener, Links } from './links.js'
 /** The KV service of the client's own node, which is called without the messenger. */
 export interface OwnService {
   /** Replies at once or later, and never throws. */
-  handle(head: RequestHead, payload: Uint8Array, reply: (status: ReplyStatus, body: Uint8Array) => void): void
+  handle(
+    head: RequestHead,
+    payload: Uint8Array,
+    reply: (status: ReplyStatus, body: Uint8Array, isBorrowed?: boolean) => void,
+  ): void
   /** Returns the local replica's confirmation of its term, for a read that another node serves as the leader. */
   assent(group: number): Assent | undefined
   /** Returns a group's log time if this node is its leader and has applied its log. */
@@ -35,9 +39,15 @@ export interface OwnService {
 
 /**
  * Receives a reply, and returns whether the request was its own. `from` is empty for this node's own service. Throws
- * CorruptionError if the reply is malformed.
+ * CorruptionError if the reply is malformed. A borrowed body is overwritten after the call.
  */
-export type ReplyListener = (requestId: number, status: ReplyStatus, body: Uint8Array, from: Address) => boolean
+export type ReplyListener = (
+  requestId: number,
+  status: ReplyStatus,
+  body: Uint8Array,
+  from: Address,
+  isBorrowed?: boolean,
+) => boolean
 
 export interface RequestChannel {
   /** The member in which the client runs. Undefined for a client without data. */
@@ -92,17 +102,17 @@ export class DirectChannel implements RequestChannel {
       sendProbe: (node, relay, requestId) =>
         this.#transmit(node, relay, { requestId, kind: RequestKind.time, group: probedGroup }, new Uint8Array(0)),
     })
-    options.messenger.onMessage(Channel.kvReply, ({ nodeId, address }, message) => {
+    options.messenger.onMessage(Channel.kvReply, ({ nodeId, address }, message, isBorrowed) => {
       const reader = new Reader(message)
       const requestId = reader.varint()
       this.links.onReply(nodeId, requestId)
       if (requestId < firstProbeId)
-        this.#deliver(requestId, reader.u8() as ReplyStatus, reader.raw(reader.remaining), address)
+        this.#deliver(requestId, reader.u8() as ReplyStatus, reader.raw(reader.remaining), address, isBorrowed)
     })
   }
 
-  #deliver(requestId: number, status: ReplyStatus, body: Uint8Array, from: Address): void {
-    for (const listener of this.#listeners) if (listener(requestId, status, body, from)) return
+  #deliver(requestId: number, status: ReplyStatus, body: Uint8Array, from: Address, isBorrowed?: boolean): void {
+    for (const listener of this.#listeners) if (listener(requestId, status, body, from, isBorrowed)) return
   }
 
   send(target: NodeId, { requestId, kind, consistency, group }: RequestHead, payload: Uint8Array): void {
@@ -111,7 +121,9 @@ export class DirectChannel implements RequestChannel {
     const head = { requestId, kind, consistency, group, asksExpiry }
     if (target === local?.nodeId) {
       // The service retains the bytes after this call, so it needs a copy.
-      local.service.handle(head, Buffer.from(payload), (status, body) => this.#deliver(requestId, status, body, ''))
+      local.service.handle(head, Buffer.from(payload), (status, body, isBorrowed) =>
+        this.#deliver(requestId, status, body, '', isBorrowed),
+      )
       return
     }
     const assent = readKinds.has(kind) && consistency !== Consistency.stale ? local?.service.assent(group) : undefined

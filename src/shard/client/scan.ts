@@ -7,7 +7,7 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole shows no single point in time.
  */
-import { commonLength, copyOf, keyAfter } from '../../base/bytes.js'
+import { commonLength, keyAfter } from '../../base/bytes.js'
 import { withBufferedItems } from '../../base/public-calls.js'
 import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'
 import type { KeyValue, ScanOptions } from '../../kv/kv.js'
@@ -126,7 +126,10 @@ export interface ScanSource {
   readonly limits: Limits
   /** Returns the shards that may contain keys of a range, by group. `shards` restricts the result to those shards. */
   readonly shardsByGroup: (range: KeyRange, shards?: readonly number[]) => ShardsByGroup
-  /** Fetches one page. Rejects with ShardsMovedError if another group owns one of the shards. */
+  /**
+   * Fetches one page, whose entries go to the application as they are. Rejects with ShardsMovedError if another group
+   * owns one of the shards.
+   */
   readonly fetch: (group: number, request: ScanRequest) => Promise<Page>
 }
 
@@ -207,11 +210,10 @@ class Scan {
       if (best === undefined || isLess(cursor.head.key, best.head!.key) !== reverse) best = cursor
     }
     if (best === undefined) return undefined
-    const { key, value, version, revision } = best.head!
+    const entry = best.head
     best.advance()
     this.#remaining--
-    // A view would keep the whole frame in memory for as long as the application keeps one entry.
-    return { key: copyOf(key), value: copyOf(value), version, revision }
+    return entry
   }
 }
 

@@ -15,6 +15,7 @@
  */
 import { Buffer } from 'node:buffer'
 
+import { copyOf } from '../../base/bytes.js'
 import { crc32Of } from '../../base/checksum.js'
 import { CorruptionError } from '../../base/errors.js'
 import { protocol } from '../../base/protocol.js'
@@ -127,7 +128,8 @@ export class FrameBuilder {
 
   #moveToNewSlab(needed: number): void {
     this.#slabBytes = Math.min(this.#slabBytes * 2, largestSlabBytes)
-    const slab = Buffer.allocUnsafeSlow(Math.max(this.#slabBytes, needed > this.#slabBytes / 2 ? needed * 2 : 0))
+    // A large frame leaves room only for small sections, because unused bytes bring the next collection closer too.
+    const slab = Buffer.allocUnsafeSlow(Math.max(this.#slabBytes, needed + Math.min(needed, maxMovedBytes)))
     if (this.#position !== this.#start) slab.set(this.#slab.subarray(this.#start, this.#position), 0)
     this.#position -= this.#start
     this.#start = 0
@@ -174,7 +176,7 @@ function u32At(bytes: Uint8Array, offset: number): number {
 
 /** Iterates over the sections of a received frame. */
 export class FrameReader {
-  readonly #frame: Uint8Array
+  #frame: Uint8Array
   #position = 0
   /** The offset of the end of the current section. */
   #sectionEnd = 0
@@ -183,9 +185,12 @@ export class FrameReader {
   #sectionsStart = 0
   /** The channel of the current section. */
   channel = 0
+  /** Whether the transport overwrites the frame once it has been handled. */
+  isBorrowed: boolean
 
-  constructor(frame: Uint8Array) {
+  constructor(frame: Uint8Array, isBorrowed = false) {
     this.#frame = frame
+    this.isBorrowed = isBorrowed
   }
 
   /** Creates a reader for a section body that was reassembled from chunks, and therefore has no frame. */
@@ -245,6 +250,16 @@ export class FrameReader {
     if (header.length !== this.#sectionsStart) return false
     for (let offset = 2; offset < header.length; offset++) if (header[offset] !== this.#frame[offset]) return false
     return true
+  }
+
+  /** Replaces a borrowed frame with a copy, unless all its sections have this channel. Call it after `check`. */
+  copyUnlessOnly(channel: number): void {
+    while (this.isBorrowed && this.next()) {
+      if (this.channel === channel) continue
+      this.#frame = copyOf(this.#frame)
+      this.isBorrowed = false
+    }
+    this.rewind()
   }
 
   /** Advances to the next section. Returns false if there is none. */

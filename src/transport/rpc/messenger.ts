@@ -23,8 +23,8 @@
 import { CorruptionError, InvalidArgumentError, messageOf, RefusedError } from '../../base/errors.js'
 import { oneLine } from '../../base/printable.js'
 import { describeOlderPeer, protocol } from '../../base/protocol.js'
-import { transportsInUse } from '../portable.js'
-import type { Address, Identity, PeerState, Transport } from '../transport.js'
+import { borrowingHandlers, transportsInUse } from '../portable.js'
+import type { Address, FrameHandler, Identity, PeerState, Transport } from '../transport.js'
 import { minFrameBytes } from '../transport.js'
 import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
@@ -294,8 +294,10 @@ export class Messenger implements MessengerFace {
     transportsInUse.add(transport)
     this.#ownsTransport = true
     transport.onPeerState?.((peer, state, reason, isDown) => this.#peerStateChanged(peer, state, reason, isDown))
+    const onFrame: FrameHandler = (from, frame, identity) => this.#receive(from, frame, false, identity)
+    borrowingHandlers.set(onFrame, (from, frame, identity) => this.#receive(from, frame, false, identity, true))
     try {
-      await transport.open((from, frame, identity) => this.#receive(from, frame, false, identity), { role: this.#role })
+      await transport.open(onFrame, { role: this.#role })
     } catch (error) {
       // The error from opening is more useful than any error from cleaning up.
       await this.#releaseTransport().catch(() => {})
@@ -363,12 +365,12 @@ export class Messenger implements MessengerFace {
     }
   }
 
-  #receive(from: Address, frame: Uint8Array, isFromSelf: boolean, identity?: Identity): void {
+  #receive(from: Address, frame: Uint8Array, isFromSelf: boolean, identity?: Identity, isBorrowed = false): void {
     if (this.#state !== 'open') return
     const counters = this.counters
     counters.framesReceived++
     counters.bytesReceived += frame.length
-    const reader = new FrameReader(frame)
+    const reader = new FrameReader(frame, isBorrowed)
     const problem = reader.check()
     const peer = this.#traffic.peer(from)
     if (problem !== null) {
@@ -380,6 +382,7 @@ export class Messenger implements MessengerFace {
       )
       throw new CorruptionError(`Rejected a frame from ${from}: ${problem}`, 'MALFORMED')
     }
+    reader.copyUnlessOnly(Channel.kvReply)
     let trust: Trust = Trust.full
     let allowed = allChannels
     if (peer.lastHeader === null || peer.sender.identity !== identity || !reader.startsWith(peer.lastHeader)) {
@@ -425,7 +428,7 @@ export class Messenger implements MessengerFace {
   }
 
   #handleSection(peer: Peer, reader: FrameReader, channel: number, trust: Trust): void {
-    if (channel >= 16) return this.#deliver(peer, channel, reader.rest())
+    if (channel >= 16) return this.#deliver(peer, channel, reader.rest(), reader.isBorrowed)
     switch (channel) {
       case SystemChannel.chunk:
         this.#traffic.receiveChunk(peer, reader, {
@@ -445,11 +448,12 @@ export class Messenger implements MessengerFace {
     }
   }
 
-  #deliver(peer: Peer, channel: number, body: Uint8Array): void {
+  #deliver(peer: Peer, channel: number, body: Uint8Array, isBorrowed = false): void {
     const handler = this.#handlers[channel]
     if (handler === undefined) return this.#unknownChannel(peer, channel)
     // Only Raft messages show an older member: clients and joining nodes of 0.4.0 put version 1 into their frames too.
-    if (channel !== Channel.raft || peer.protocolVersion >= protocol.oldest) return handler(peer.sender, body)
+    if (channel !== Channel.raft || peer.protocolVersion >= protocol.oldest)
+      return handler(peer.sender, body, isBorrowed)
     this.counters.wrongProtocol++
     this.#refusals.report('wrong-protocol', peer, () => describeOlderPeer(`node ${peer.sender.nodeId}`))
   }

@@ -83,7 +83,8 @@ export interface ConnectionHandlers {
   checkHello(connection: TcpConnection, hello: Hello): Rejection | null
   /** Called when both hellos have been exchanged. Return false to close the connection. */
   onOpen(connection: TcpConnection, hello: Hello): boolean
-  onFrame(connection: TcpConnection, frame: Buffer): void
+  /** A borrowed frame is overwritten after the call. */
+  onFrame(connection: TcpConnection, frame: Buffer, isBorrowed: boolean): void
   onClose(connection: TcpConnection): void
   onRefused(kind: TcpRefusal, connection: TcpConnection, detail: string): void
 }
@@ -162,7 +163,7 @@ export class TcpConnection {
     this.#pingedMs = nowMs
     this.#flushedMs = nowMs
     this.#parser = new StreamParser(limits.maxFrameBytes, {
-      onFrame: (frame) => this.#onFrame(frame),
+      onFrame: (frame, isBorrowed) => this.#onFrame(frame, isBorrowed),
       onControl: (word) => this.#onControl(word),
     })
     socket.on('error', (error: NodeJS.ErrnoException) => {
@@ -381,11 +382,11 @@ export class TcpConnection {
       : this.#handlers.checkHello(this, hello)
   }
 
-  #onFrame(frame: Buffer): void {
+  #onFrame(frame: Buffer, isBorrowed: boolean): void {
     this.#counters.framesReceived++
     this.#partialSinceMs = -1
     try {
-      this.#handlers.onFrame(this, frame)
+      this.#handlers.onFrame(this, frame, isBorrowed)
     } catch {
       // The frame handler has already counted the specific problem.
       this.#counters.badFrame++

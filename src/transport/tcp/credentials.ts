@@ -9,6 +9,7 @@
  */
 
 import { constants, createHash, scryptSync } from 'node:crypto'
+import type { OnReadOpts } from 'node:net'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
@@ -60,6 +61,7 @@ export interface TcpSecurity {
 export interface Target {
   readonly host: string
   readonly port: number
+  readonly onread?: OnReadOpts | undefined
 }
 
 export interface Credentials {

@@ -16,9 +16,11 @@
 
 import { connect as dialPlain, type OnReadOpts, type Socket } from 'node:net'
 import { notify } from '../../base/background.js'
+import { copyOf } from '../../base/bytes.js'
 import { detached } from '../../base/detached.js'
 import { backoff, jitter } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
+import { borrowingHandlers } from '../portable.js'
 import type { Address } from '../transport.js'
 import { TcpConnection } from './connection.js'
 import type { Target } from './credentials.js'
@@ -110,11 +112,10 @@ export class Dialer {
     let target: Target
     try {
       target = parseAddress(route.address)
-      const onread =
-        endpoint.hello.anonymous && credentials === null
-          ? reusingBuffer((chunk) => connection.receive(chunk, true))
-          : undefined
-      socket = detached(() => (credentials === null ? dialPlain({ ...target, onread }) : credentials.dial(target)))
+      const onread = endpoint.hello.anonymous ? reusingBuffer((chunk) => connection.receive(chunk, true)) : undefined
+      socket = detached(() =>
+        credentials === null ? dialPlain({ ...target, onread }) : credentials.dial({ ...target, onread }),
+      )
       // If the system rejects a keepalive delay that was set earlier, as Wine does, the connection attempt fails.
       socket.setNoDelay(true).once('connect', () => socket.setKeepAlive(true, 10_000))
     } catch {
@@ -144,7 +145,13 @@ export class Dialer {
           this.#dialSucceeded(route, connection, hello)
           return true
         },
-        onFrame: (from, frame) => endpoint.onFrame?.(from.address, frame, from.identity),
+        onFrame: ({ address, identity }, frame, isBorrowed) => {
+          const { onFrame } = endpoint
+          if (onFrame === null) return
+          const borrow = isBorrowed ? borrowingHandlers.get(onFrame) : onFrame
+          if (borrow === undefined) onFrame(address, copyOf(frame), identity)
+          else borrow(address, frame, identity)
+        },
         onClose: () => {
           endpoint.connections.delete(connection)
           this.#detectors.delete(detector)

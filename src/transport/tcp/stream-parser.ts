@@ -2,15 +2,15 @@
  * StreamParser splits a byte stream into frames, each of which is prefixed with its length (u32, big-endian).
  *
  * Invariants:
- * 1. A frame that lies entirely within one chunk is delivered as a view of that chunk, unless that is borrowed.
+ * 1. A frame that lies entirely within one chunk is delivered as a view of that chunk.
  * 2. A frame that spans chunks is copied into a buffer that grows with the bytes received, never with the claimed
  *    length. Its bytes are copied at most twice, however the stream is chunked.
  * 3. A length of zero or above the limit is rejected before any of the frame is buffered.
  * 4. After an error, all further input is ignored.
+ * 5. A frame that ends in a borrowed chunk is borrowed too. No other frame is overwritten.
  */
 
 import { Buffer } from 'node:buffer'
-import { copyOf } from '../../base/bytes.js'
 
 export const lengthBytes = 4
 
@@ -22,7 +22,7 @@ const initialBufferBytes = 64 * 1024
 
 export interface StreamParserHandlers {
   /** If this throws, the parser stops and rethrows the error. */
-  readonly onFrame: (frame: Buffer) => void
+  readonly onFrame: (frame: Buffer, isBorrowed: boolean) => void
   readonly onControl: (word: number) => void
 }
 
@@ -30,6 +30,8 @@ export class StreamParser {
   readonly #maxFrameBytes: number
   readonly #handlers: StreamParserHandlers
   #buffer: Buffer | null = null
+  /** The buffer of an earlier borrowed frame, for the next frame that spans chunks. */
+  #spare: Buffer | null = null
   #bufferedBytes = 0
   /** The number of bytes that must be buffered to make progress: a length prefix, or a prefix and its frame. */
   #requiredBytes = 0
@@ -60,7 +62,7 @@ export class StreamParser {
     while (this.#buffer !== null && !this.#stopped) {
       offset = this.#fill(chunk, offset)
       if (this.#bufferedBytes < this.#requiredBytes) return
-      this.#complete()
+      this.#complete(isBorrowed)
     }
     this.#parse(chunk, offset, isBorrowed)
   }
@@ -82,7 +84,7 @@ export class StreamParser {
   }
 
   /** Processes the buffer once it holds a complete length prefix or a complete frame. */
-  #complete(): void {
+  #complete(isBorrowed: boolean): void {
     const buffer = this.#buffer as Buffer
     if (this.#requiredBytes === lengthBytes) {
       const length = buffer.readUInt32BE(0)
@@ -96,7 +98,8 @@ export class StreamParser {
     }
     const frame = buffer.subarray(lengthBytes, this.#requiredBytes)
     this.#buffer = null
-    this.#deliver(frame)
+    if (isBorrowed) this.#spare = buffer
+    this.#deliver(frame, isBorrowed)
   }
 
   #parse(chunk: Buffer, from: number, isBorrowed: boolean): void {
@@ -118,24 +121,27 @@ export class StreamParser {
         this.#startBuffering(chunk, offset, lengthBytes + length)
         return
       }
-      const frame = chunk.subarray(offset + lengthBytes, frameEnd)
-      this.#deliver(isBorrowed ? copyOf(frame) : frame)
+      this.#deliver(chunk.subarray(offset + lengthBytes, frameEnd), isBorrowed)
       offset = frameEnd
     }
   }
 
   #startBuffering(chunk: Buffer, from: number, requiredBytes: number): void {
     const bytes = chunk.length - from
-    const buffer = Buffer.allocUnsafeSlow(Math.min(requiredBytes, Math.max(initialBufferBytes, 2 * bytes)))
+    const buffer =
+      this.#spare !== null && this.#spare.length >= bytes
+        ? this.#spare
+        : Buffer.allocUnsafeSlow(Math.min(requiredBytes, Math.max(initialBufferBytes, 2 * bytes)))
+    this.#spare = null
     chunk.copy(buffer, 0, from)
     this.#buffer = buffer
     this.#bufferedBytes = bytes
     this.#requiredBytes = requiredBytes
   }
 
-  #deliver(frame: Buffer): void {
+  #deliver(frame: Buffer, isBorrowed: boolean): void {
     try {
-      this.#handlers.onFrame(frame)
+      this.#handlers.onFrame(frame, isBorrowed)
     } catch (error) {
       this.stop()
       throw error

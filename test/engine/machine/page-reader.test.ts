@@ -2,10 +2,16 @@
 
 import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
-import type { Page } from '../../../src/engine/machine/page-content.js'
+import { Reader, Writer } from '../../../src/base/codec.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { CommandType } from '../../../src/protocol/entries/command.js'
-import { ScanForm, type ScanRequest } from '../../../src/protocol/messages/kv-protocol.js'
+import {
+  readScanPage,
+  ScanForm,
+  type ScanPage,
+  type ScanRequest,
+  writeScanPage,
+} from '../../../src/protocol/messages/kv-protocol.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
 import { memoryDatabases } from '../../support/memory-database.js'
@@ -81,9 +87,9 @@ class PageBench {
   }
 
   /** Reads a page, and continues an unfinished read as the service does. */
-  async read(request: Partial<ScanRequest>, shards = allShards): Promise<Page> {
+  async read(request: Partial<ScanRequest>, shards = allShards): Promise<ScanPage> {
     const page = await this.fixture.machine.pages.read(shards, machineShards, { ...everything, ...request })
-    if (!('rest' in page)) return page
+    if (!('rest' in page)) return readScanPage(new Reader(writeScanPage(new Writer(), page, 0).view()))
     this.unfinished++
     return this.read(page.rest, shards)
   }

@@ -5,13 +5,14 @@
 import { expect } from 'chai'
 import { toOldState } from '../../../sim/nodes/old-state.js'
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
+import { Reader } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { migrateState } from '../../../src/engine/migrations/migrate-state.js'
 import { type Database, readPage } from '../../../src/engine/storage/leveldb/database.js'
 import { captureState } from '../../../src/engine/storage/state/state-capture.js'
 import { CommandType } from '../../../src/protocol/entries/command.js'
-import { ScanForm } from '../../../src/protocol/messages/kv-protocol.js'
+import { readScanEntries, ScanForm } from '../../../src/protocol/messages/kv-protocol.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { memoryDatabases } from '../../support/memory-database.js'
 import { newSeed } from '../../support/seed.js'
@@ -73,7 +74,11 @@ async function fill(fixture: MachineFixture, steps: number, maxValueBytes = 300)
 async function expectContent({ machine }: MachineFixture, content: ReadonlyMap<string, string>): Promise<void> {
   const scan = async (shards: number[]) => {
     const page = await machine.pages.read(shards, machineShards, everything)
-    return 'rest' in page ? [] : page.entries.map(({ key, value }) => [toLatin1(key), toLatin1(value)])
+    if ('rest' in page) return []
+    return readScanEntries(new Reader(page.takeEntries()), page.count).map(({ key, value }) => [
+      toLatin1(key),
+      toLatin1(value),
+    ])
   }
   const sorted = [...content].sort(([one], [other]) => (one < other ? -1 : 1))
   expect(await scan(allShards)).to.deep.equal(sorted)

@@ -162,7 +162,7 @@ describe('KvService', () => {
       const scan = () =>
         new Promise<Reply>((resolve) =>
           service.handle({ requestId: 1, kind: RequestKind.scan, group: 1 }, writer.view(), (status, body) =>
-            resolve({ status, body }),
+            resolve({ status, body: Buffer.from(body) }),
           ),
         )
       return { replica, confirmations, scan }

@@ -10,7 +10,7 @@ function collect(limit = maxFrameBytes): { parser: StreamParser; frames: Buffer[
   const frames: Buffer[] = []
   const words: number[] = []
   const parser = new StreamParser(limit, {
-    onFrame: (frame) => frames.push(frame),
+    onFrame: (frame, isBorrowed) => frames.push(isBorrowed ? Buffer.from(frame) : frame),
     onControl: (word) => words.push(word),
   })
   return { parser, frames, words }
@@ -38,15 +38,19 @@ function pushIn(parser: StreamParser, stream: Buffer, sizes: Iterator<number>): 
 }
 
 describe('StreamParser', () => {
-  it('keeps nothing of a borrowed chunk', () => {
-    const { parser, frames } = collect()
-    const sent = [1, 2, 3].map((number) => Buffer.from(pattern(100, number)))
+  it('overwrites only the frames that it has delivered as borrowed', () => {
+    const sent = [100, 700, 1, 30, 900, 200, 5].map((length, at) => Buffer.from(pattern(length, at + 1)))
     const stream = Buffer.concat(sent.map(encoded))
-    for (const chunk of [stream.subarray(0, 150), stream.subarray(150)]) {
-      parser.push(chunk, true)
-      chunk.fill(0)
-    }
-    expect(frames).to.deep.equal(sent)
+    for (const borrows of [() => true, (at: number) => at % 2 === 0])
+      for (let size = 1; size < 400; size += 3) {
+        const { parser, frames } = collect()
+        for (let at = 0; at * size < stream.length; at++) {
+          const chunk = Buffer.from(stream.subarray(at * size, (at + 1) * size))
+          parser.push(chunk, borrows(at))
+          if (borrows(at)) chunk.fill(0)
+        }
+        expect(frames).to.deep.equal(sent)
+      }
   })
 
   it('hazard E1.6: emits the same frames however the stream is split', async () => {

@@ -43,7 +43,10 @@ export interface DatabaseRange {
 
 /** @internal The first entries of a range. There may be none although the range has some. */
 export interface SmallPage {
-  /** For each entry, the sizes of its key and its value as 32-bit little-endian integers, and then their bytes. */
+  /**
+   * For each entry, the sizes of its key and its value as 32-bit little-endian integers, and then their bytes. The next
+   * small page of any database overwrites them.
+   */
   readonly bytes: Buffer
   /** Whether the range is known to have no further entry. */
   readonly isLast: boolean

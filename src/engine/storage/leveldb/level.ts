@@ -112,7 +112,7 @@ export class Level {
     if (read === undefined || this.#pagesInTick === maxPagesPerTick) return noPage
     if (this.#pagesInTick++ === 0) systemRuntime.defer(this.#endTick)
     const result = read(this.#handle, gte, lt, reverse, count, maxPageSteps, pageBuffer)
-    return { bytes: copyOf(pageBuffer.subarray(0, result >>> 1)), isLast: (result & 1) === 1 }
+    return { bytes: pageBuffer.subarray(0, result >>> 1), isLast: (result & 1) === 1 }
   }
 
   readonly #endTick = (): void => {

@@ -5,7 +5,7 @@
  * reads a small page at once. If it needs more, it requests the database's read lock before it returns, so no later
  * flush is written until it ends. A flush in flight makes no difference, because the changes include its records.
  */
-import { asBuffer, fromLatin1 } from '../../../base/bytes.js'
+import { asBuffer, copyOf, fromLatin1 } from '../../../base/bytes.js'
 import type { Database } from '../leveldb/database.js'
 import type { KeyedRecord, RecordTable, StateRecord } from './record-table.js'
 import { verified, verifiedIn } from './stored-record.js'
@@ -22,6 +22,8 @@ export interface RangeRead extends KeyRange {
   readonly limit: number
   /** The approximate size of each database read. */
   readonly pageBytes?: number
+  /** The visitor keeps no bytes of a record and starts no other range read, so the bytes may be in a reused buffer. */
+  readonly isBorrowing?: boolean
 }
 
 /** A record from memory, or the verified bytes of one from the database. */
@@ -43,7 +45,7 @@ export async function visitRange(
   database: Database,
   prefix: string,
   table: RecordTable,
-  { gte, lt, reverse = false, limit, pageBytes = 256 * 1024 }: RangeRead,
+  { gte, lt, reverse = false, limit, pageBytes = 256 * 1024, isBorrowing }: RangeRead,
   visit: RecordVisitor,
 ): Promise<boolean> {
   const changes = table.changesIn(gte, lt, { reverse, limit })
@@ -61,7 +63,8 @@ export async function visitRange(
   }
   const isChanged = (key: string) => next > 0 && changes[next - 1]![0] === key
   if (limit <= maxSmallPageEntries && database.readSmallPage !== undefined) {
-    const { bytes, isLast } = database.readSmallPage(prefix + gte, prefix + lt, reverse, limit + changes.length)
+    const page = database.readSmallPage(prefix + gte, prefix + lt, reverse, limit + changes.length)
+    const bytes = isBorrowing ? page.bytes : copyOf(page.bytes)
     let key: string | undefined
     for (let at = 0; at < bytes.length;) {
       const start = at + 8
@@ -71,7 +74,7 @@ export async function visitRange(
       if (!visitChanges(key)) return false
       if (!isChanged(key) && !visit(key, verifiedIn(bytes, start, keyEnd, at))) return false
     }
-    if (isLast) return visitChanges(null)
+    if (page.isLast) return visitChanges(null)
     if (key !== undefined && reverse) lt = key
     else if (key !== undefined) gte = `${key}\0`
   }
