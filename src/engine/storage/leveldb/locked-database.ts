@@ -10,7 +10,8 @@
  * The lock works around a bug in LevelDB 1.20, which classic-level 3 ships. When a database snapshot separates two
  * versions of a key, a compaction may put them into two tables, and a later compaction then leaves the older version on
  * top, so reads return a stale value. Every classic-level iterator holds a database snapshot. As long as every write is
- * older than every database snapshot, no compaction keeps two versions.
+ * older than every database snapshot, no compaction keeps two versions. quorate's build has corrected the bug, but the
+ * stock binary has not. A page also relies on the lock to show one state across its iterators.
  */
 import { ClosedError } from '../../../base/errors.js'
 import type { PauseWrites } from './checkpoint-files.js'

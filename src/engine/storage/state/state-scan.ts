@@ -2,7 +2,7 @@
  * Range reads of a group's state: the unflushed changes in memory, merged over the state database.
  *
  * Invariant: one call of `visitRange` shows the state at the time of the call. It copies the changes then, and
- * reads a small page at once. If it needs more, it requests the database's read lock before it returns, so no later
+ * reads small pages at once. If it needs more, it requests the database's read lock before it returns, so no later
  * flush is written until it ends. A flush in flight makes no difference, because the changes include its records.
  */
 import { asBuffer, copyOf, fromLatin1 } from '../../../base/bytes.js'
@@ -34,8 +34,13 @@ export type RecordVisitor = (key: string, record: FoundRecord) => boolean
 
 /** The most entries in one database read. Converting them blocks the event loop. */
 const maxReadEntries = 512
-/** A read of up to this many records starts with a small page, which saves the trip to the thread pool. */
-const maxSmallPageEntries = 256
+/**
+ * A read of up to this many records starts with small pages, which save the trip to the thread pool. A borrowing read
+ * may be longer, because it saves the iterator's buffer too.
+ */
+const maxSmallReadEntries = 256
+const maxBorrowingReadEntries = 1024
+const smallPageEntries = 128
 
 /**
  * Visits the records of a range in order, and resolves to whether it reached the end of the range. If it did not, it
@@ -62,11 +67,13 @@ export async function visitRange(
     return true
   }
   const isChanged = (key: string) => next > 0 && changes[next - 1]![0] === key
-  if (limit <= maxSmallPageEntries && database.readSmallPage !== undefined) {
-    const page = database.readSmallPage(prefix + gte, prefix + lt, reverse, limit + changes.length)
+  let unread = limit <= (isBorrowing ? maxBorrowingReadEntries : maxSmallReadEntries) ? limit + changes.length : 0
+  while (unread > 0 && database.readSmallPage !== undefined) {
+    let missing = Math.min(unread, smallPageEntries)
+    const page = database.readSmallPage(prefix + gte, prefix + lt, reverse, missing)
     const bytes = isBorrowing ? page.bytes : copyOf(page.bytes)
     let key: string | undefined
-    for (let at = 0; at < bytes.length;) {
+    for (let at = 0; at < bytes.length; missing--, unread--) {
       const start = at + 8
       const keyEnd = start + bytes.readUInt32LE(at)
       at = keyEnd + bytes.readUInt32LE(at + 4)
@@ -77,6 +84,7 @@ export async function visitRange(
     if (page.isLast) return visitChanges(null)
     if (key !== undefined && reverse) lt = key
     else if (key !== undefined) gte = `${key}\0`
+    if (missing > 0) break
   }
   const range = { gte: fromLatin1(prefix + gte), lt: fromLatin1(prefix + lt), reverse, pageBytes }
   const iterator = database.iterate(range)

@@ -91,7 +91,8 @@ describe('a small page', () => {
         const sorted = [...state].filter(([, value]) => value !== null).sort(([a], [b]) => (a < b ? -1 : 1))
         for (let reads = 0; reads < 25; reads++) {
           const [gte, lt] = [anyKey(), random.pick([anyKey(), anyKey(), all.gte, all.lt])].sort() as [string, string]
-          const range = { gte, lt, reverse: random.chance(0.5), limit: random.pick([1, 10, 128, 256]) }
+          const limit = random.pick([1, 10, 128, 256, 1000])
+          const range = { gte, lt, reverse: random.chance(0.5), limit, isBorrowing: random.chance(0.5) }
           const expected = sorted.filter(([key]) => key >= gte && key < lt)
           if (range.reverse) expected.reverse()
           const found = await read(database, range, table)
@@ -122,6 +123,19 @@ describe('a small page', () => {
         await expectRead(0, 4000, live, true)
         await expectRead(5000, 5001, versions.slice(-1), true)
         await expectRead(6000, 6010, large, true)
+      }))
+
+    it(`is followed by further ones in a long read that borrows its bytes, ${direction}`, () =>
+      withDatabase(async (database) => {
+        const list = changes(1000, 'x'.repeat(500))
+        await write(database, list)
+        const entries = reverse ? list.toReversed() : list
+        for (const isBorrowing of [false, true])
+          expect(await read(database, { ...all, limit: 1000, reverse, isBorrowing })).to.deep.equal({
+            entries,
+            isLast: false,
+            usedPool: !isBorrowing,
+          })
       }))
 
     it(`shows all or nothing of a batch in flight, also during flushes and compactions, ${direction}`, () =>
@@ -174,6 +188,15 @@ describe('a small page', () => {
       batch.put(Buffer.from(`${prefix}key`), Buffer.from('no checksum'))
       await batch.write({ sync: true })
       expect(await failureOf(read(database, all))).to.be.instanceOf(CorruptionError)
+    }))
+
+  it('is not overwritten by the next one, unless its reader borrows it', () =>
+    withDatabase(async (database) => {
+      const list = Array.from({ length: 200 }, (_, at): Change => [keyOf(at), `value ${at}`])
+      await write(database, list)
+      const kept: Uint8Array[] = []
+      await visitRange(database, prefix, new RecordTable(() => 0), all, (_, record) => kept.push(record as Buffer) > 0)
+      expect(kept.map(toLatin1)).to.deep.equal(list.map(([, value]) => value))
     }))
 
   it('leaves the rest of a burst to the pool, until the next tick', () =>
