@@ -25,9 +25,21 @@ export interface EncodedRange {
 /** The tuple encoding holds integers of up to 255 bytes. */
 const bigintLimit = 1n << 2040n
 
+/** Matches a character that an encoded string may not contain as it is. */
+const needsEncoding = /[^ -z]/
+
 /** Encodes one part, or an array of parts. Throws InvalidArgumentError. */
 export function encodeParts(parts: unknown): string {
-  return escapeBraces(toLatin1(pack(Array.from(Array.isArray(parts) ? parts : [parts], itemOf))))
+  if (!Array.isArray(parts)) return encodePart(parts)
+  let encoded = ''
+  for (const part of parts) encoded += encodePart(part)
+  return encoded
+}
+
+/** Every lookup and write of an index encodes parts, and the library is slow for the most common kind. */
+function encodePart(part: unknown): string {
+  if (typeof part === 'string' && !needsEncoding.test(part)) return `\x02${part}\0`
+  return escapeBraces(toLatin1(pack([itemOf(part)])))
 }
 
 /** Returns the parts of an encoded key, or undefined if `encodeParts` did not produce it. */
@@ -43,6 +55,7 @@ export function decodeParts(encoded: string): KeyPart[] | undefined {
 
 /** Removes every `{` and keeps the order, which is possible because `|` is the next byte. */
 export function escapeBraces(text: string): string {
+  if (!text.includes('{') && !text.includes('|')) return text
   return text.replace(/[{|]/g, (found) => (found === '{' ? '|0' : '|1'))
 }
 

@@ -20,6 +20,12 @@ export function containsCurrentTime(value: unknown): boolean {
   return leavesOf(value).some(([, leaf]) => isRecent(leaf, nowMs))
 }
 
+/** Like `containsCurrentTime`, for valid index keys. It is faster, because every indexed write calls it. */
+export function hasCurrentTimePart(indexKey: unknown): boolean {
+  if (Array.isArray(indexKey)) return indexKey.some(hasCurrentTimePart)
+  return isRecent(indexKey, systemRuntime.wallClockMs())
+}
+
 const isRecent = (leaf: unknown, nowMs: number): boolean => Math.abs(timeMsOf(leaf) - nowMs) < recentMs
 
 function timeMsOf(leaf: unknown): number {

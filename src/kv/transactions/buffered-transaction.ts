@@ -196,6 +196,11 @@ export class BufferedTransaction implements Transaction {
     return this.#stored.has(name)
   }
 
+  /** Whether a key that was read is certain not to expire. The commit does not check the expiry of a prediction. */
+  isPermanent(name: string): boolean {
+    return this.#permanent?.has(name) === true && !this.#predictions?.has(name)
+  }
+
   /** Returns the attempt's last write of a key, if there is one. `name` is the key as a Latin-1 string. */
   written(name: string): BufferedWrite | undefined {
     return this.#writes.get(name)

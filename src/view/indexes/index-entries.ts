@@ -22,7 +22,7 @@ export interface IndexEntry {
   readonly name: string
 }
 
-/** Writes an entry. Throws UniqueIndexError if another key holds its position. */
+/** Writes an entry, unless it is known to be stored just so. Throws UniqueIndexError if another key holds its position. */
 export async function addEntry(
   attempt: BufferedTransaction,
   set: IndexSet,
@@ -36,6 +36,9 @@ export async function addEntry(
     const { value } = attempt.written(holder) ?? (await attempt.stored(holder)) ?? {}
     if (set.counts(index, entry.position, holder, value)) throw duplicateError(set, entry, fromLatin1(holder))
   }
+  const entryName = index.base + entry.position
+  const isPermanent = expiry.ttlMs === undefined && expiry.lease === undefined
+  if (holder === name && isPermanent && attempt.isPermanent(entryName) && !attempt.written(entryName)) return
   attempt.put(keyOfEntry(entry), fromLatin1(set.relativeName(name)), expiry)
 }
 

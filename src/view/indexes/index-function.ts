@@ -11,7 +11,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { encodeParts } from '../key-parts.js'
-import { containsCurrentTime, letClockAdvance, synchronous } from '../user-functions.js'
+import { containsCurrentTime, hasCurrentTimePart, letClockAdvance, synchronous } from '../user-functions.js'
 import type { IndexKind } from './catalog.js'
 
 export interface IndexDeclaration extends IndexKind {
@@ -62,7 +62,7 @@ export function computePositions(index: IndexDeclaration, subject: IndexedValue,
 export function confirmPositions(index: IndexDeclaration, subject: IndexedValue, positions: Positions): boolean {
   const mayReadClock =
     !clockFreeFunctions.has(index.indexKeyOf) &&
-    containsCurrentTime([...positions.values()]) &&
+    hasCurrentTimePart([...positions.values()]) &&
     !containsCurrentTime(subject.value())
   if (mayReadClock) letClockAdvance()
   const repeats = (withKey: boolean) => {

@@ -4,7 +4,7 @@
  * Invariant: the positions of a value in an index depend only on its key and its stored bytes.
  */
 
-import { fromLatin1 } from '../../base/bytes.js'
+import { copyOf, fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
@@ -163,7 +163,7 @@ export class IndexSet {
     try {
       return run({
         // The value is copied, because a codec may return its argument, and the function may modify that.
-        value: () => this.format.decodeValue(key, Buffer.from(value)),
+        value: () => this.format.decodeValue(key, copyOf(value)),
         key: () => this.format.relativeKey(key),
         suffix: index.isUnique ? '' : escapeBraces(this.relativeName(name)),
       })
