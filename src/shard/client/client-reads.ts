@@ -37,8 +37,12 @@ export class ClientReads {
 
   /** Reads each key by itself, at its own point in time. */
   async readEach(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyValue | undefined)[]> {
-    // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
-    const results = await Promise.all(keys.map(async (key) => this.read(key, options)))
+    const { router } = this.#options
+    const reads = keys.map((key) => {
+      const shard = shardOf(key, router.shards)
+      return new ReadOperation(queryOptionsOf(router.groupOf(shard), options), shard, key)
+    })
+    const results = await this.#sender.sendTogether(reads, options)
     return results.map((result, at) => toKeyValue(keys[at]!, result))
   }
 

@@ -18,6 +18,7 @@ import { noOptions } from '../../base/options/options.js'
 import { pollUntil } from '../../base/retry.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { KeyValue, WaitOptions } from '../../kv/kv.js'
+import { getEach } from '../../kv/partitions.js'
 import type { Transaction } from '../../kv/transaction.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { chunksOf, keysPerDelete, runStep, type Step } from '../chunks.js'
@@ -270,7 +271,7 @@ class IndexBuild {
     async function* suspects() {
       const values = new ListedValues(set, index)
       for await (const entries of chunksOf(set.kv.scan({ ...wait, prefix: fromLatin1(index.base) }), keysPerStep)) {
-        const listed = await values.fetch(entries, (name) => set.kv.get(fromLatin1(name), wait))
+        const { values: listed } = await values.fetch(entries, (keys) => getEach(set.kv, keys, wait))
         for (const [at, entry] of entries.entries()) if (!counts(entry, listed[at])) yield entry.key
       }
     }

@@ -4,7 +4,9 @@
  * Invariants:
  * 1. A value is returned only if it has the position at which it was found, so a leftover entry is never visible.
  * 2. Nothing is returned, and no scan ends, unless the index was still ready after its entries were read.
- * 3. An attempt has written no entries while its function runs. Its own writes are merged in from their values.
+ * 3. The cached catalog only says where to read. An index leaves the state `ready` only by a drop or with a new
+ *    `resetId`, so one that is still the same after a read was complete during it.
+ * 4. An attempt has written no entries while its function runs. Its own writes are merged in from their values.
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -12,18 +14,19 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { waitShape } from '../../base/options/option-kinds.js'
 import { checkOptions } from '../../base/options/options.js'
-import { publicMethods } from '../../base/public-calls.js'
+import { publicMethods, withBufferedItems } from '../../base/public-calls.js'
 import { limitOf } from '../../kv/calls/ranges.js'
-import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../../kv/kv.js'
+import type { KeyValue, ReadOptions, ReadPosition, ScanOptions, WaitOptions } from '../../kv/kv.js'
 import { kvShapes } from '../../kv/option-shapes.js'
+import { getEach } from '../../kv/partitions.js'
 import { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import { BufferedTransaction, bufferedEntry } from '../../kv/transactions/buffered-transaction.js'
-import { chunksOf } from '../chunks.js'
 import { type Bounds, rangeOfParts } from '../key-parts.js'
 import { type Positioned, type PositionScan, readPage } from '../paging.js'
 import type { Page, PageOptions, UniqueViewIndex, UnreadableOptions, ViewEntry, ViewScanOptions } from '../types.js'
 import { checkBoundTypes } from './bound-types.js'
 import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './catalog.js'
+import { type Chunk, type ChunkSource, readChunks } from './index-chunks.js'
 import { uniquePositionOf } from './index-function.js'
 import { listedName } from './index-layout.js'
 import type { IndexDeclaration, IndexSet, MaintainedIndex } from './index-set.js'
@@ -38,10 +41,9 @@ interface Source {
   scan(options: ScanOptions): AsyncIterable<KeyValue>
   hasStored(prefix: string): Promise<boolean>
   get(key: Uint8Array): Promise<KeyValue | undefined>
+  /** Outside an attempt, each key may be read at its own point in time. */
+  getMany(keys: readonly Uint8Array[]): Promise<(KeyValue | undefined)[]>
 }
-
-/** The number of values that a scan fetches at a time. */
-const chunkEntries = 100
 
 /** The result of a lookup that must be repeated in a transaction. */
 const inconclusive = Symbol('inconclusive')
@@ -73,9 +75,10 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     if (!this.#index.isUnique)
       throw new InvalidArgumentError(`The ${this.#set.describe(this.#index)} is not unique: use \`scan({ prefix })\``)
     const position = uniquePositionOf(indexKey)
-    const source = this.#sourceOf(options)
     const isIsolated = this.#attempt !== undefined || kv instanceof OpenSnapshot
-    let found = await (isIsolated ? this.#getIsolated(source, position) : this.#getDirectly(source, position))
+    let found = await (isIsolated
+      ? this.#getIsolated(this.#sourceOf(options), position)
+      : this.#getDirectly(options, position))
     if (found === inconclusive) {
       const read = { ...options, readOnly: true }
       found = await kv.transaction((tx) => this.#getIsolated(BufferedTransaction.of(tx, kv), position), read)
@@ -85,15 +88,19 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   /** Reads the entry and then its value. That is inconclusive if the index key or the catalog changes in between. */
-  async #getDirectly(source: Source, position: string): Promise<KeyValue | undefined | typeof inconclusive> {
+  async #getDirectly(options: WaitOptions, position: string): Promise<KeyValue | undefined | typeof inconclusive> {
     const set = this.#set
+    const served: ReadPosition[] = []
+    const source = this.#sourceOf({ ...options, onPosition: (at) => served.push(at) })
     const catalog = set.cachedCatalog ?? set.parse(await source.get(set.catalogKey))
-    const live = this.#indexIn(catalog)
-    if (live?.state !== 'ready' || live.isRefused) return inconclusive
-    const listed = await source.get(fromLatin1(live.base + position))
+    const live = this.#usableIn(catalog)
+    if (live === undefined) return inconclusive
+    const [listed, early] = await source.getMany([fromLatin1(live.base + position), set.catalogKey])
+    const [one, other] = served.slice(-2)
+    const isOneState = other !== undefined && one!.group === other.group && one!.index === other.index
     const name = listed && listedName(listed)
     const [current, entry] = await Promise.all([
-      source.get(set.catalogKey),
+      isOneState ? early : source.get(set.catalogKey),
       name ? source.get(fromLatin1(name)) : undefined,
     ])
     if (set.parse(current) !== catalog) return inconclusive
@@ -104,13 +111,17 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   /** Reads from an attempt or a snapshot, in which an entry and its value show the same point in time. */
   async #getIsolated(source: Source, position: string): Promise<KeyValue | undefined> {
     const own = this.#own?.at(position)[0]?.write
-    const live = await this.#readyIndex(source)
+    const expected = own === undefined ? this.#usableIn(this.#set.cachedCatalog) : undefined
+    const keyIn = ({ base }: MaintainedIndex) => fromLatin1(base + position)
+    const [catalog, early] = await source.getMany([this.#set.catalogKey, ...(expected ? [keyIn(expected)] : [])])
+    const live = await this.#readyIndex(source, catalog)
     if (own !== undefined) return bufferedEntry(own)
     if (live === undefined) return undefined
-    const listed = await source.get(fromLatin1(live.base + position))
+    const listed = live.base === expected?.base ? early : await source.get(keyIn(live))
     if (listed === undefined) return undefined
-    const entry = await source.get(fromLatin1(listedName(listed)))
-    return this.#verify(live, listed, entry) === undefined ? undefined : entry
+    const name = listedName(listed)
+    const entry = await source.get(fromLatin1(name))
+    return this.#set.positionsOf(live, name, entry?.value).has(position) ? entry : undefined
   }
 
   get #own(): OwnEntries | undefined {
@@ -129,18 +140,41 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     })
   }
 
-  async *scan(options?: LookupOptions): AsyncGenerator<Entry, void, void> {
+  scan(options?: LookupOptions): AsyncGenerator<Entry, void, void> {
     const values = new ListedValues(this.#set, this.#index)
-    for await (const [, entry] of this.#scan(options)) yield values.decode(entry)
+    const scan = () => this.#scan(options)
+    let hits: Positioned[] = []
+    let at = 0
+    const take = () => {
+      options?.signal?.throwIfAborted()
+      const entry = values.decode(hits[at]![1])
+      at++
+      return entry
+    }
+    async function* entries() {
+      try {
+        for await (hits of scan()) for (at = 0; at < hits.length;) yield take()
+      } finally {
+        hits = []
+      }
+    }
+    return withBufferedItems(entries(), () => {
+      try {
+        return at < hits.length ? take() : undefined
+      } catch {
+        // The generator meets the error again, and ends with it.
+        return undefined
+      }
+    })
   }
 
   async count(options?: LookupOptions): Promise<number> {
     let count = 0
-    for await (const _ of this.#scan(options)) count++
+    for await (const { length } of this.#scan(options)) count += length
     return count
   }
 
-  #scan(rawOptions?: LookupOptions): AsyncIterable<Positioned> {
+  #scan(rawOptions?: LookupOptions): AsyncIterable<Positioned[]> {
     const shape = this.#attempt ? kvShapes.transactionValueScan : kvShapes.partsValueScan
     const options = checkOptions(shape as typeof kvShapes.partsValueScan, rawOptions)
     return this.#hits({ ...rangeOfParts(options), reverse: options.reverse ?? false, limit: limitOf(options) }, options)
@@ -151,7 +185,10 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const shape = this.#attempt ? kvShapes.transactionPage : kvShapes.page
     const options = checkOptions(shape as typeof kvShapes.page, rawOptions)
     const scope = `${format.encodedPrefix}\0${toLatin1(Buffer.from(this.#index.name))}`
-    const scan = (range: PositionScan) => this.#hits(range, options)
+    const hitsIn = (range: PositionScan) => this.#hits(range, options)
+    async function* scan(range: PositionScan) {
+      for await (const hits of hitsIn(range)) yield* hits
+    }
     return readPage(
       { ...rangeOfParts(options), scope, base: '', scan },
       format,
@@ -166,71 +203,100 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return (
       this.#attempt ?? {
         get: (key) => kv.get(key, read),
+        getMany: (keys) => getEach(kv, keys, read),
         scan: (range) => kv.scan({ ...range, ...read }),
         hasStored: async (prefix) => (await kv.count({ prefix, limit: 1, ...read })) > 0,
       }
     )
   }
 
-  /** Applies the limit to the merged entries. */
-  async *#hits(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
+  /** Yields the stored entries that count, merged with the attempt's writes from before the iteration began. */
+  async *#hits(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned[], void, void> {
     let remaining = range.limit
     if (remaining === 0) return
-    for await (const hit of this.#merged(range, options)) {
-      yield hit
-      if (--remaining === 0) return
-    }
-  }
-
-  /** Merges the stored entries with the attempt's writes from before the iteration began. */
-  async *#merged(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
-    const isBefore = ([one]: Positioned, [other]: Positioned) => (range.reverse ? one > other : one < other)
+    const set = this.#set
+    const isBefore = (one: string, other: string) => (range.reverse ? one > other : one < other)
     const isWritten = this.#own?.writtenSoFar()
-    const entries = new Map<object, KeyValue>()
+    const written = new Map<object, KeyValue>()
     // The next one is at the end.
     const own = (this.#own?.within(range) ?? [])
-      .map(({ position, write }): Positioned => [position, getOrCreate(entries, write, () => bufferedEntry(write)!)])
+      .map(({ position, write }): Positioned => [position, getOrCreate(written, write, () => bufferedEntry(write)!)])
       .reverse()
-    for await (const hit of this.#stored(range, options)) {
-      while (own.length > 0 && isBefore(own.at(-1)!, hit)) yield own.pop()!
-      if (!isWritten?.(toLatin1(hit[1].key))) yield hit
+    const hits: Positioned[] = []
+    const takeHits = () => {
+      const taken = hits.splice(0, remaining)
+      remaining -= taken.length
+      return taken
     }
-    yield* own.reverse()
-  }
-
-  /** Yields the stored entries that count, with their values. Each chunk checks that the index is still the same. */
-  async *#stored(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
-    const source = this.#sourceOf(options)
-    const live = await this.#readyIndex(source)
-    await this.#checkTypes(options, options)
-    if (live === undefined) return
-    const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(live.base + bound))
-    // The scan has no limit, because some entries may be leftovers.
-    const entries = source.scan({ gte, lt, reverse: range.reverse, pageEntries: options.pageEntries })
-    const listed = new ListedValues(this.#set, this.#index, this.#attempt)
-    for await (const chunk of chunksOf(entries, Math.min(range.limit, chunkEntries))) {
-      const [current, values] = await Promise.all([
-        this.#readyIndex(source),
-        listed.fetch(chunk, (name) => source.get(fromLatin1(name))),
-      ])
-      if (current === undefined || !isSameRecord(current, live) || current.resetId !== live.resetId)
-        throw this.#set.notReadyError(live, 'was dropped or rebuilt during the scan')
-      for (const [at, value] of values.entries()) {
-        let hit: Positioned | undefined
+    // Where entries have not counted, more are read than the limit needs, so a long run of them takes few round trips.
+    let skipped = 0
+    for await (const [live, { entries, names, values }] of this.#chunks(range, options, () => remaining + skipped)) {
+      for (let at = 0; at < entries.length && hits.length < remaining; at++) {
+        const position = toLatin1(entries[at]!.key).slice(live.base.length)
+        const entry = values[at]
+        let counts = false
         try {
-          hit = this.#verify(live, chunk[at]!, value)
+          // The value may have expired, or have another position by now.
+          counts = set.positionsOf(live, names[at]!, entry?.value).has(position)
         } catch (error) {
-          await this.#set.format.reportUnreadable(error, value!, options)
+          yield takeHits()
+          await set.format.reportUnreadable(error, entry!, options)
         }
-        if (hit !== undefined) yield hit
+        while (counts && own.length > 0 && isBefore(own.at(-1)![0], position)) hits.push(own.pop()!)
+        if (counts && !isWritten?.(names[at]!)) hits.push([position, entry!])
+        else skipped++
       }
+      yield takeHits()
+      if (remaining === 0) return
     }
+    yield own.reverse().slice(0, remaining)
   }
 
-  /** Returns undefined if the value that an entry lists has expired, or has another position by now. */
-  #verify(live: MaintainedIndex, listed: KeyValue, entry: KeyValue | undefined): Positioned | undefined {
-    const position = toLatin1(listed.key).slice(live.base.length)
-    return this.#set.positionsOf(live, listedName(listed), entry?.value).has(position) ? [position, entry!] : undefined
+  /** Yields the chunks after which the index was still the same. If the cached one was not, it starts again. */
+  async *#chunks(
+    range: PositionScan,
+    options: LookupOptions,
+    wanted: () => number,
+  ): AsyncGenerator<[MaintainedIndex, Chunk], void, void> {
+    const set = this.#set
+    const source = this.#sourceOf(options)
+    const listed = new ListedValues(set, this.#index, this.#attempt)
+    const chunkSource: ChunkSource = {
+      scan: (part) => source.scan(part),
+      fetch: (entries) => listed.fetch(entries, (keys) => source.getMany(keys)),
+      wanted,
+      isAttempt: this.#attempt !== undefined,
+    }
+    // A lagging replica may still be building the index that the cached catalog shows as ready.
+    let live = options.consistency === 'stale' ? undefined : this.#usableIn(set.cachedCatalog)
+    let isConfirmed = live === undefined
+    live ??= await this.#readyIndex(source, await source.get(set.catalogKey))
+    let hasBegun = false
+    while (live !== undefined) {
+      const expected: MaintainedIndex = live
+      const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(expected.base + bound))
+      for await (const chunk of readChunks(chunkSource, {
+        gte,
+        lt,
+        reverse: range.reverse,
+        pageEntries: options.pageEntries,
+      })) {
+        live = await this.#readyIndex(source, chunk.catalog)
+        if (!isSameIndex(live, expected)) break
+        if (!hasBegun) await this.#checkTypes(options, options)
+        hasBegun = isConfirmed = true
+        yield [expected, chunk]
+      }
+      if (isSameIndex(live, expected)) return
+      if (isConfirmed) throw set.notReadyError(expected, 'was dropped or rebuilt during the scan')
+      isConfirmed = true
+    }
+    await this.#checkTypes(options, options)
+  }
+
+  #usableIn(catalog: Catalog | undefined): MaintainedIndex | undefined {
+    const index = this.#indexIn(catalog)
+    return index?.state === 'ready' && !index.isRefused ? index : undefined
   }
 
   #indexIn(catalog: Catalog = emptyCatalog): MaintainedIndex | undefined {
@@ -238,14 +304,13 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   /** Resolves to undefined if the index is not built, but the view is empty. Its first put will build the index. */
-  async #readyIndex(source: Source): Promise<MaintainedIndex | undefined> {
+  async #readyIndex(source: Source, stored: KeyValue | undefined): Promise<MaintainedIndex | undefined> {
     const set = this.#set
-    const readCatalog = async () => set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
-    let catalog = await readCatalog()
+    let catalog = set.parse(stored) ?? emptyCatalog
     if (this.#indexIn(catalog)?.state !== 'ready') {
       if (!(await source.hasStored(set.format.prefix))) return undefined
       // The first put may have happened between the two reads.
-      catalog = await readCatalog()
+      catalog = set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
     }
     const live = this.#indexIn(catalog)
     if (live?.isRefused) throw set.changedError(live)
@@ -253,6 +318,10 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const record = currentRecords(catalog).find(({ name }) => name === this.#index.name)
     throw record?.state === 'ready' ? set.mismatchError(record) : set.unbuiltError(this.#index, catalog)
   }
+}
+
+function isSameIndex(current: MaintainedIndex | undefined, earlier: MaintainedIndex): boolean {
+  return current !== undefined && isSameRecord(current, earlier) && current.resetId === earlier.resetId
 }
 
 publicMethods(IndexLookup.prototype, { subject: 'index' })

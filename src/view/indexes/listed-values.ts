@@ -4,17 +4,17 @@
  *
  * Invariant: only values with many index keys are kept, and only up to a total size.
  */
-import { toLatin1 } from '../../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import type { KeyValue } from '../../kv/kv.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { copyEntry } from '../../kv/transactions/prediction.js'
 import type { ViewEntry } from '../types.js'
-import { listedName } from './index-layout.js'
+import type { Chunk } from './index-chunks.js'
 import type { IndexDeclaration, IndexSet } from './index-set.js'
 
 type Entry = ViewEntry<unknown, unknown>
-type Get = (name: string) => Promise<KeyValue | undefined>
+type GetMany = (keys: readonly Uint8Array[]) => Promise<(KeyValue | undefined)[]>
 
 /** A value is kept if it has more index keys than this. */
 const maxRepeats = 16
@@ -37,22 +37,28 @@ export class ListedValues {
     this.#index = index
   }
 
-  /** Resolves to the value that each entry lists. */
-  fetch(entries: readonly KeyValue[], get: Get): Promise<(KeyValue | undefined)[]> {
-    const names = entries.map(listedName)
-    if (!this.#index.isMulti) return Promise.all(names.map((name) => get(name)))
-    const reads = new Map<string, Promise<KeyValue | undefined>>()
-    return Promise.all(names.map((name) => getOrCreate(reads, name, () => this.#read(name, get))))
+  /** Reads the value that each entry lists, and the catalog, in one round trip. */
+  async fetch(entries: readonly KeyValue[], getMany: GetMany): Promise<Chunk> {
+    const { catalogKey, format } = this.#set
+    const names = entries.map(({ value }) => format.encodedPrefix + toLatin1(value))
+    const idOf = (name: string) => this.#attempt?.written(name) ?? name
+    const known = this.#index.isMulti && new Map(names.map((name) => [name, this.#kept.get(idOf(name))]))
+    const missing = known ? [...known.keys()].filter((name) => !known.get(name)) : names
+    const ids = known ? missing.map(idOf) : []
+    const values = await getMany([...missing.map(fromLatin1), catalogKey])
+    const catalog = values.pop()
+    if (!known) return { entries, names, values, catalog }
+    for (const [at, name] of missing.entries()) {
+      known.set(name, values[at])
+      this.#keep(ids[at], name, values[at])
+    }
+    return { entries, names, values: names.map((name) => known.get(name)), catalog }
   }
 
-  async #read(name: string, get: Get): Promise<KeyValue | undefined> {
-    const id = this.#attempt?.written(name) ?? name
-    if (this.#kept.has(id)) return this.#kept.get(id)
-    const entry = await get(name)
-    if (entry === undefined || this.#keptBytes > maxKeptBytes || !this.#isWide(name, entry)) return entry
+  #keep(id: unknown, name: string, entry: KeyValue | undefined): void {
+    if (entry === undefined || this.#keptBytes > maxKeptBytes || !this.#isWide(name, entry)) return
     this.#kept.set(id, entry)
     this.#keptBytes += entry.value.length + bytesPerIndexKey * (this.#countKeys(name, entry) ?? 0)
-    return entry
   }
 
   #countKeys(name: string, { value }: KeyValue): number | undefined {

@@ -13,29 +13,70 @@ describe('an indexed view in a cluster', () => {
   const seams = new Seams()
   afterEach(() => seams.remove())
 
+  /** Returns a function that resolves to the kinds of the requests that clients have sent during a call. */
+  function countRequests() {
+    const kinds: number[] = []
+    seams.replace(
+      DirectChannel,
+      'send',
+      (send) =>
+        function (this: DirectChannel, target, head, payload) {
+          if (head.group === 1 && this.localNode === undefined) kinds.push(head.kind)
+          send.call(this, target, head, payload)
+        },
+    )
+    return (call: Promise<unknown>) => call.then(() => kinds.splice(0))
+  }
+
   it('looks up with two reads, and puts with one read and one write, also through a new object', () =>
     withSimulatedCluster('abc', async (cluster) => {
       const { kv } = await cluster.openClient()
       const users = () => usersOf(kv).withIndex('length', (email) => email.length)
       await users().put('ada', 'a')
       await users().indexes.email.get('absent')
-      const kinds: number[] = []
-      seams.replace(
-        DirectChannel,
-        'send',
-        (send) =>
-          function (this: DirectChannel, target, head, payload) {
-            if (head.group === 1 && this.localNode === undefined) kinds.push(head.kind)
-            send.call(this, target, head, payload)
-          },
-      )
-      const requestsOf = (call: Promise<unknown>) => call.then(() => kinds.splice(0))
-      const { read, write } = RequestKind
-      for (const email of ['a', 'absent'])
-        expect(await requestsOf(users().indexes.email.get(email))).to.deep.equal([read, read])
+      const requestsOf = countRequests()
+      const { read, write, scan, validate } = RequestKind
+      const { email, length } = users().indexes
+      expect(await requestsOf(email.get('a'))).to.deep.equal([read, read])
+      expect(await requestsOf(email.get('absent'))).to.deep.equal([read])
+      for (const call of [() => collect(length.scan()), () => length.count(), () => length.page()])
+        expect(await requestsOf(call())).to.deep.equal([scan, read])
+      const within = users().transaction((view) => view.indexes.email.get('a'))
+      expect(await requestsOf(within)).to.deep.equal([read, read, validate])
       expect(await requestsOf(users().put('ada', 'a'))).to.deep.equal([read, write])
       expect(await requestsOf(users().put('bob', 'b'))).to.deep.equal([read, write])
       expect(await requestsOf(users().put('bob', 'c'))).to.deep.equal([read, read, write])
+    }))
+
+  it('rewrites a unique entry only if its expiry changes', () =>
+    withSimulatedCluster('a', async (cluster) => {
+      const { kv } = cluster.node('a')
+      const entryAfter = async (options = {}) => {
+        await usersOf(kv).put('ada', 'a', options)
+        const [key] = await storedEntries(kv, 'users/')
+        return [(await kv.get(key!))!.version, Number.isFinite(await kv.ttlMs(key!))]
+      }
+      expect([await entryAfter(), await entryAfter()]).to.deep.equal([
+        [1, false],
+        [1, false],
+      ])
+      expect([await entryAfter({ ttlMs: 9000 }), await entryAfter()]).to.deep.equal([
+        [2, true],
+        [3, false],
+      ])
+    }))
+
+  it('counts a large index with few requests', () =>
+    withSimulatedCluster('a', async (cluster) => {
+      const users = usersOf((await cluster.openClient()).kv)
+      await users.transaction((view) => {
+        for (let at = 0; at < 1000; at++) view.put(`${at}`, `${at}`)
+      })
+      const requestsOf = countRequests()
+      const { read, scan } = RequestKind
+      const count = users.indexes.email.count()
+      expect(await requestsOf(count)).to.deep.equal([scan, read, scan, read, read, read])
+      expect(await count).to.equal(1000)
     }))
 
   it('always finds a unique key that moves between two values', () =>

@@ -394,7 +394,7 @@ describe('indexes', () => {
     it('end a scan with an error if they are dropped during it', async () => {
       const users = usersOf(new ModelKV({ runtime: systemRuntime }), 'users/')
       await users.transaction((view) => {
-        for (let at = 0; at < 120; at++) view.put(`${at}`, { city: 'Rome' })
+        for (let at = 0; at < 150; at++) view.put(`${at}`, { city: 'Rome' })
       })
       const scan = async () => {
         for await (const _ of users.indexes.city.scan({ pageEntries: 100 })) await users.dropIndex('city')
