@@ -5,6 +5,7 @@ import { type KeyValue, type KV, openLocal } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { useEndpoints } from '../../transport/support/endpoints.js'
 import { pattern } from '../../transport/support/simulated-nodes.js'
 
 const secret = 'a secret that is long enough for the transport'
@@ -116,4 +117,18 @@ describe('the entries of a scan', () => {
       await scanMany(client.kv)
       expect(frames.filter(([kept, copy]) => !copy.equals(kept))).to.have.length(0)
     }))
+})
+
+describe('the reply to a request of another layer', () => {
+  const openEndpoint = useEndpoints()
+
+  it('is not overwritten when a client reads the next one', async () => {
+    const server = await openEndpoint('server', { listen: '127.0.0.1:0' })
+    server.messenger.handle('echo', (_from, payload) => payload)
+    const { messenger } = await openEndpoint('client', {})
+    const replies: Uint8Array[] = []
+    for (const text of ['first', 'other'])
+      replies.push(await messenger.request(server.transport.address, 'echo', Buffer.from(text)))
+    expect(replies.map(String)).to.deep.equal(['first', 'other'])
+  })
 })

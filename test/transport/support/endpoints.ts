@@ -7,6 +7,7 @@ import { clusterId } from './simulated-nodes.js'
 
 export interface TestEndpoint {
   readonly transport: TcpTransport
+  readonly messenger: Messenger
   /** What `onRefused` has reported. */
   readonly refusals: string[]
   /**
@@ -36,6 +37,6 @@ export function useEndpoints(): (nodeId: string, options: TcpOptions) => Promise
           timeoutMs: 40_000,
         })
         .then(String, ({ code, message }: QuorateError) => `${code}: ${message}`)
-    return { transport, refusals, ask }
+    return { transport, messenger, refusals, ask }
   }
 }
