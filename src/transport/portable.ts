@@ -8,7 +8,7 @@
 import { sharedAcrossReloads } from '../base/package-files.js'
 import type { TcpSecurity } from './tcp/credentials.js'
 import type { TcpOptions } from './tcp/options.js'
-import type { Address, FrameHandler, Transport } from './transport.js'
+import type { Address, Transport } from './transport.js'
 
 /** Plain data from which another thread builds the transport. */
 export type TransportRecipe =
@@ -64,9 +64,3 @@ export function attachCopy(transport: Transport, copy: TransportCopy): Transport
 
 /** The transports that a Messenger currently has open, in this thread or in an engine's thread. */
 export const transportsInUse = sharedAcrossReloads('transportsInUse', new WeakSet<Transport>())
-
-/**
- * The twins of frame handlers that keep nothing of a frame, so that `tcp()` may overwrite it afterwards. A transport
- * that wraps `tcp()` and passes a handler of its own still gets frames that it can keep.
- */
-export const borrowingHandlers = new WeakMap<FrameHandler, FrameHandler>()

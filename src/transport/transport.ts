@@ -119,3 +119,10 @@ export interface Transport {
 
 /** The smallest `maxFrameBytes` that a transport may have. It fits a header, a chunk of useful size and a checksum. */
 export const minFrameBytes = 1024
+
+/**
+ * The twins of frame handlers that keep nothing of a frame, so that `tcp()` may overwrite it afterwards. A transport
+ * that wraps `tcp()` and passes a handler of its own still gets frames that it can keep.
+ * @internal
+ */
+export const borrowingHandlers = new WeakMap<FrameHandler, FrameHandler>()

@@ -102,7 +102,7 @@ export class DirectChannel implements RequestChannel {
       sendProbe: (node, relay, requestId) =>
         this.#transmit(node, relay, { requestId, kind: RequestKind.time, group: probedGroup }, new Uint8Array(0)),
     })
-    options.messenger.onMessage(Channel.kvReply, ({ nodeId, address }, message, isBorrowed) => {
+    options.messenger.onMessage(Channel.kvReply, ({ nodeId, address }, message, isBorrowed?: boolean) => {
       const reader = new Reader(message)
       const requestId = reader.varint()
       this.links.onReply(nodeId, requestId)

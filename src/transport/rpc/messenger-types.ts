@@ -32,10 +32,8 @@ export interface Sender {
 /**
  * Handles a one-way message. The body is a view of the received frame, and stays valid as long as it is referenced. If
  * the handler throws CorruptionError, the message is counted as malformed and the error goes no further.
- *
- * Only a KV reply can be borrowed. Its body is then overwritten after the call.
  */
-export type MessageHandler = (from: Sender, body: Uint8Array, isBorrowed?: boolean) => void
+export type MessageHandler = (from: Sender, body: Uint8Array) => void
 /**
  * Handles a request and returns its reply. Handlers must be idempotent, because the network may duplicate a request and
  * the caller may retry it. The signal aborts when the requester cancels or its connection is lost. To save an

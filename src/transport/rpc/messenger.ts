@@ -18,14 +18,16 @@
  * 8. An authenticated node cannot pose as another node. A client with restricted permissions may send only requests to
  *    the store, which enforces those permissions, and call the client methods.
  * 9. A request that reaches a node while it starts or closes fails with a transient error, so its caller retries it.
+ * 10. The handler of KV replies gets a third argument, which says whether the body is overwritten after the call. All
+ *     other messages stay valid.
  */
 
 import { CorruptionError, InvalidArgumentError, messageOf, RefusedError } from '../../base/errors.js'
 import { oneLine } from '../../base/printable.js'
 import { describeOlderPeer, protocol } from '../../base/protocol.js'
-import { borrowingHandlers, transportsInUse } from '../portable.js'
+import { transportsInUse } from '../portable.js'
 import type { Address, FrameHandler, Identity, PeerState, Transport } from '../transport.js'
-import { minFrameBytes } from '../transport.js'
+import { borrowingHandlers, minFrameBytes } from '../transport.js'
 import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
 import {
@@ -62,6 +64,8 @@ export {
 
 const maxHeldMessages = 32
 
+type BorrowingHandler = (...args: [...Parameters<MessageHandler>, isBorrowed: boolean]) => void
+
 /**
  * Exchanges messages and requests with other nodes over any Transport.
  */
@@ -74,7 +78,7 @@ export class Messenger implements MessengerFace {
   readonly #requests: Requests
   readonly #refusals: Refusals
   readonly #policy: TrustPolicy
-  readonly #handlers: (MessageHandler | undefined)[] = []
+  readonly #handlers: (BorrowingHandler | undefined)[] = []
   readonly #onHandlerError: (error: unknown, context: string) => void
   readonly #peerListeners: PeerListener[] = []
   readonly #role: 'member' | 'client'
