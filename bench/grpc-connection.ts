@@ -105,8 +105,8 @@ export class GrpcConnection<Method extends string> {
   }
 
   /**
-   * Connects, and calls each method once with an empty message to add its headers to the server's table. These calls
-   * are allowed to fail.
+   * Connects, and calls each method once to add its headers to the server's table. The message is malformed, so that
+   * the server executes nothing. With an empty one, etcd would grant a lock for which the next connection waits.
    */
   static async open<Method extends string>(
     address: string,
@@ -143,7 +143,7 @@ export class GrpcConnection<Method extends string> {
       const rest = entered === 0 ? fixed : [1, 2, 3].map((position) => Buffer.from([indexOf(position)[0]! + 1]))
       this.#headerBlocks.set(method, Buffer.concat([start, indexedLiteral(Static.path, path), ...rest]))
       entered += entered === 0 ? 4 : 1
-      await this.call(method, Buffer.alloc(5)).catch((error: unknown) => {
+      await this.call(method, Buffer.of(0, 0, 0, 0, 1, 0xff)).catch((error: unknown) => {
         if (this.#error !== undefined) throw error
       })
     }
@@ -194,7 +194,15 @@ export class GrpcConnection<Method extends string> {
     this.#outgoing = this.#outgoing.slice(count)
   }
 
+  /** Completes a partial frame separately, so that the rest of the bytes are not copied with it. */
   #onData(bytes: Buffer): void {
+    const partial = this.#received
+    const missing = partial.length < frameHeaderBytes ? 0 : frameHeaderBytes + partial.readUIntBE(0, 3) - partial.length
+    if (missing > 0) this.#parse(bytes.subarray(0, missing))
+    if (missing < bytes.length) this.#parse(bytes.subarray(missing))
+  }
+
+  #parse(bytes: Buffer): void {
     let rest = this.#received.length === 0 ? bytes : Buffer.concat([this.#received, bytes])
     while (rest.length >= frameHeaderBytes) {
       const length = rest.readUIntBE(0, 3)
