@@ -8,8 +8,9 @@
  * 2. An acquisition that gives up removes its entry, even if the entry was still being written.
  * 3. When a session ends, its entries are deleted. An acquisition that still wants the lock joins the queue again, in a
  *    new session.
- * 4. Only the first waiter of a semaphore takes a permit, in the same transaction in which it leaves the waiting queue.
- *    So there are never more permits than its last read has shown.
+ * 4. A waiter of a semaphore takes a permit when the holders and the waiters ahead of it leave one free, in the same
+ *    transaction in which it leaves the waiting queue. So of all holders, the one that joined last has counted the
+ *    others. 0.4.0 follows a stricter rule with the same keys: it takes a permit only as the first waiter.
  */
 
 import { type QuorateError, UnavailableError } from '../base/errors.js'
@@ -18,12 +19,21 @@ import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { CallWindow, WindowCall } from '../kv/order/call-window.js'
+import { queueLengthOf } from '../protocol/keys/lock-entries.js'
 import { type HandleContext, HeldLock } from './handle.js'
 import { Interrupt } from './interrupt.js'
-import { blockerOf, encodeRecord, entryKey, type LockMode, type QueueKind, queuePrefix } from './queue-entries.js'
+import {
+  blockerOf,
+  encodeRecord,
+  entryKey,
+  type LockMode,
+  namePrefix,
+  type QueueKind,
+  queuePrefix,
+} from './queue-entries.js'
 import type { Session } from './session.js'
 import type { SharedQueue, SharedQueues } from './shared-queue.js'
-import { ignore, retryDelayMs, watchChanges } from './waiting.js'
+import { ignore, retryDelayMs } from './waiting.js'
 
 /** The state that the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {
@@ -48,9 +58,11 @@ export interface LockRequest {
   readonly timeoutMs: number
 }
 
-interface OwnEntry {
+interface WrittenEntry {
   readonly key: string
   readonly revision: number
+  /** Whether the write has shown that nothing blocks the entry. */
+  readonly isUnblocked: boolean
 }
 
 /** Thrown internally when someone else has deleted this acquisition's queue entry. */
@@ -61,9 +73,10 @@ export class Acquisition {
   readonly #request: LockRequest
   /** Aborts the acquisition. The caller gets its reason. */
   readonly #stop: Interrupt
-  /** The queue to wait in, and the holders of a semaphore. `run` gives them back. */
-  readonly #queue: SharedQueue
-  readonly #permits: SharedQueue | undefined
+  /** The prefix of the entries that can block this acquisition. */
+  readonly #rivalsPrefix: string
+  /** Null as long as nobody here has had to read the queue. `run` gives it back. */
+  #borrowed: SharedQueue | null = null
   readonly #window: WindowCall
   #lastStoreError: QuorateError | undefined
   #isAwaitingStore = false
@@ -76,14 +89,20 @@ export class Acquisition {
     this.#request = request
     this.#stop = stop
     this.#window = context.window.begin(request.timeoutMs, (admitted) => stop.race(admitted), request.name)
-    const isLock = request.permits === undefined
-    this.#queue = context.queues.borrow(this.#queuePrefix(isLock ? 'lock' : 'door'))
-    this.#permits = isLock ? undefined : context.queues.borrow(this.#queuePrefix('permit'))
+    const { prefix, queues } = context
+    this.#rivalsPrefix = request.permits === undefined ? this.#queuePrefix('lock') : namePrefix(prefix, request.name)
+    // This keeps the queue's watch open if its last waiter leaves before this one has joined.
+    if (queues.has(this.#rivalsPrefix)) this.#borrowed = queues.borrow(this.#rivalsPrefix)
+  }
+
+  get #queue(): SharedQueue {
+    this.#borrowed ??= this.#context.queues.borrow(this.#rivalsPrefix)
+    return this.#borrowed
   }
 
   /** The store error that is currently delaying the acquisition, if any. It becomes the `cause` of a timeout. */
   get storeError(): QuorateError | undefined {
-    if (!this.#isAwaitingStore) return this.#queue.storeError
+    if (!this.#isAwaitingStore) return this.#borrowed?.storeError
     return this.#lastStoreError ?? new UnavailableError('The store has not responded', 'TIMEOUT')
   }
 
@@ -104,8 +123,7 @@ export class Acquisition {
       return await this.#runInSessions()
     } finally {
       this.#window.end()
-      this.#context.queues.giveBack(this.#queue)
-      if (this.#permits !== undefined) this.#context.queues.giveBack(this.#permits)
+      if (this.#borrowed !== null) this.#context.queues.giveBack(this.#borrowed)
     }
   }
 
@@ -132,15 +150,14 @@ export class Acquisition {
     if (!mayWait && (await this.#isTaken(interrupt))) return null
     const id = session.newEntryId()
     this.#sinceMs = runtime.wallClockMs()
-    const { watch } = this.#queue
+    const watch = this.#borrowed?.watch ?? null
     /** The acquisition's current entry, which may still be being written. */
     let pendingEntry = this.#enqueue(session, id)
     let held: HeldLock | null = null
     try {
       let entry = await this.#awaitWrite(pendingEntry, interrupt)
-      if (!(await this.#waitUntilUnblocked(entry, watch, interrupt))) return null
+      if (!entry.isUnblocked && !(await this.#waitUntilUnblocked(entry, watch, interrupt))) return null
       if (permits !== undefined) {
-        if (!(await this.#waitForPermit(interrupt))) return null
         pendingEntry = this.#takePermit(session, entry, id)
         entry = await this.#awaitWrite(pendingEntry, interrupt)
       }
@@ -171,24 +188,24 @@ export class Acquisition {
     })
   }
 
-  async #enqueue(session: Session, id: string): Promise<OwnEntry> {
-    const key = entryKey(this.#queue.prefix, id, this.#request.mode)
-    return {
-      key,
-      revision: await session.addEntry(key, this.#entryValue(this.#request.permits === undefined ? 'lock' : 'door')),
-    }
+  async #enqueue(session: Session, id: string): Promise<WrittenEntry> {
+    const { mode, permits } = this.#request
+    const kind = permits === undefined ? 'lock' : 'door'
+    const key = entryKey(permits === undefined ? this.#rivalsPrefix : this.#queuePrefix(kind), id, mode)
+    const written = await session.addEntry(key, this.#entryValue(kind))
+    return { key, revision: written.revision, isUnblocked: queueLengthOf(written) <= (permits ?? 1) }
   }
 
   /** Replaces the entry in a semaphore's waiting queue with a permit. */
-  async #takePermit(session: Session, waitingEntry: OwnEntry, id: string): Promise<OwnEntry> {
+  async #takePermit(session: Session, waitingEntry: WrittenEntry, id: string): Promise<WrittenEntry> {
     const key = entryKey(this.#queuePrefix('permit'), id, this.#request.mode)
     const revision = await session.replaceEntry(waitingEntry.key, key, this.#entryValue('permit'))
-    if (revision !== null) return { key, revision }
+    if (revision !== null) return { key, revision, isUnblocked: true }
     session.forgetEntry(waitingEntry.key)
     throw entryDeleted
   }
 
-  async #awaitWrite(pendingEntry: Promise<OwnEntry>, interrupt: Interrupt): Promise<OwnEntry> {
+  async #awaitWrite(pendingEntry: Promise<WrittenEntry>, interrupt: Interrupt): Promise<WrittenEntry> {
     this.#isAwaitingStore = true
     this.#isWritingEntry = true
     const entry = await this.#window.send(() => interrupt.race(pendingEntry))
@@ -222,11 +239,16 @@ export class Acquisition {
    * Waits until no entry ahead blocks this one. Resolves to false if one does and this acquisition may not wait.
    * `watch` is the queue's watch from before the entry was written.
    */
-  async #waitUntilUnblocked({ key, revision }: OwnEntry, watch: symbol | null, interrupt: Interrupt): Promise<boolean> {
+  async #waitUntilUnblocked(
+    { key, revision }: WrittenEntry,
+    watch: symbol | null,
+    interrupt: Interrupt,
+  ): Promise<boolean> {
     const queue = this.#queue
-    const { mode, mayWait } = this.#request
-    const own = { key, revision, mode }
+    const { name, mode, permits, mayWait } = this.#request
+    const own = { key, revision, mode, permits }
     queue.known.onWritten(own)
+    if (!mayWait && permits !== undefined) return !(await this.#isFull(permits, interrupt, revision))
     if (!mayWait || watch === null || watch !== queue.watch) {
       await this.#send(() => queue.read(), interrupt)
       if (!queue.known.has(own)) throw entryDeleted
@@ -238,7 +260,7 @@ export class Acquisition {
     let onPlaced: (ahead: number) => void = ignore
     new Promise<number>((resolve) => {
       onPlaced = resolve
-    }).then((ahead) => this.#emitWaiting(ahead), ignore)
+    }).then((position) => this.#context.emit('waiting', { name, position }), ignore)
     try {
       if (await interrupt.race(queue.untilTurn(own, onPlaced))) return true
       throw entryDeleted
@@ -248,32 +270,28 @@ export class Acquisition {
   }
 
   /**
-   * `ahead` counts the entries before this one in its queue. The permit holders of a semaphore are in a separate queue.
+   * Whether a new entry would have to wait. A caller that may not wait asks first, because the entries of failed
+   * attempts would make other attempts fail.
    */
-  #emitWaiting(ahead: number): void {
-    const { name, permits = 0 } = this.#request
-    this.#context.emit('waiting', { name, position: ahead + permits })
-  }
-
-  /** Whether a new entry would have to wait for a holder or for another waiter. */
   async #isTaken(interrupt: Interrupt): Promise<boolean> {
-    if (blockerOf(this.#request.mode, await this.#send(() => this.#queue.read(), interrupt)) !== undefined) return true
-    return this.#permits !== undefined && !(await this.#hasFreePermit(interrupt))
+    const { mode, permits } = this.#request
+    if (permits !== undefined) return this.#isFull(permits, interrupt)
+    return blockerOf(mode, await this.#send(() => this.#queue.read(), interrupt)) !== undefined
   }
 
-  async #hasFreePermit(interrupt: Interrupt): Promise<boolean> {
-    return (await this.#send(() => this.#permits!.read(), interrupt)).length < this.#request.permits!
-  }
-
-  /** Waits for a free permit. Resolves to false if there is none and this acquisition may not wait. */
-  async #waitForPermit(interrupt: Interrupt): Promise<boolean> {
-    const { kv, runtime } = this.#context
-    if (await this.#hasFreePermit(interrupt)) return true
-    if (!this.#request.mayWait) return false
-    this.#emitWaiting(0)
-    for await (const change of watchChanges(kv, runtime, { prefix: this.#permits!.prefix }, interrupt.signal))
-      if ((typeof change === 'string' || change.type === 'delete') && (await this.#hasFreePermit(interrupt)))
-        return true
+  /**
+   * Whether the holders, and the waiters before `revision`, need all permits. The pages of a scan show different moments,
+   * so only the callers that two scans show are known to have been there together. Before the entry is written, a
+   * doubt counts as a free permit. Afterwards doubts end, because later callers leave a permit for that entry.
+   */
+  async #isFull(permits: number, interrupt: Interrupt, revision = Number.POSITIVE_INFINITY): Promise<boolean> {
+    for (let earlier = new Set<string>(), reads = 0; reads < 2 || Number.isFinite(revision); reads++) {
+      const entries = await this.#send(() => this.#queue.read(), interrupt)
+      const ids = new Set(entries.filter((entry) => entry.isPermit || entry.revision < revision).map(({ id }) => id))
+      if (ids.size < permits) break
+      if (ids.intersection(earlier).size >= permits) return true
+      earlier = ids
+    }
     return false
   }
 }

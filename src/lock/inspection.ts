@@ -3,7 +3,15 @@
 import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LockContext } from './acquisition.js'
-import { blockerOf, decodeRecord, parseEntry, type QueueEntry, type QueueKind, queuePrefix } from './queue-entries.js'
+import {
+  blockerOf,
+  decodeRecord,
+  namePrefix,
+  parseEntry,
+  type QueueEntry,
+  type QueueKind,
+  queuePrefix,
+} from './queue-entries.js'
 import { readEntries } from './shared-queue.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { retryPolicy, watchChanges } from './waiting.js'
@@ -16,27 +24,21 @@ export async function inspectLock(source: Source, name: string, options: WaitOpt
 }
 
 export async function inspectSemaphore(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
-  const { kv, prefix } = source
-  // Read the waiters first, so that one that gets a permit in between is seen twice instead of being missed.
-  const waiting = await readEntries(kv, queuePrefix(prefix, name, 'door'), options)
-  const holding = await readEntries(kv, queuePrefix(prefix, name, 'permit'), options)
+  const entries = await readEntries(source.kv, namePrefix(source.prefix, name), options)
+  const holding = entries.filter(({ isPermit }) => isPermit)
+  // A waiter that gets a permit during the scan may be seen twice.
   const holderIds = new Set(holding.map(({ id }) => id))
-  return buildInspection(
-    source,
-    name,
-    holding,
-    waiting.filter(({ id }) => !holderIds.has(id)),
-    options,
-  )
+  const waiting = entries.filter(({ id }) => !holderIds.has(id))
+  return buildInspection(source, name, holding, waiting, options)
 }
 
-/** Lists the locks whose names start with `namePrefix`. */
-export async function listLocks(source: Source, namePrefix: string, options: WaitOptions): Promise<LockInspection[]> {
+/** Lists the locks whose names start with `start`. */
+export async function listLocks(source: Source, start: string, options: WaitOptions): Promise<LockInspection[]> {
   const { kv, prefix } = source
   const locks = new Map<string, QueueEntry[]>()
   for await (const entry of kv.scan({ ...options, prefix })) {
     const record = decodeRecord(entry.value)
-    if (record?.line !== 'lock' || !record.name.startsWith(namePrefix)) continue
+    if (record?.line !== 'lock' || !record.name.startsWith(start)) continue
     const queueEntry = parseEntry(queuePrefix(prefix, record.name, 'lock'), entry)
     if (queueEntry === undefined) continue
     const entries = locks.get(record.name)

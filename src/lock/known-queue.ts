@@ -5,10 +5,17 @@
  * 1. An entry is removed only after the store has shown it to be gone. An entry that is listed may be gone already.
  * 2. Every entry that exists and has a revision up to `#completeRevision` is listed.
  * 3. A scan never brings back an entry whose deletion was reported meanwhile, because no second report would follow.
+ * 4. A waiter of a semaphore is removed only together with the listing of its permit, if it has one.
  */
 import type { QueueEntry } from './queue-entries.js'
 
-export type KnownEntry = Pick<QueueEntry, 'key' | 'revision' | 'mode'>
+export type KnownEntry = Pick<QueueEntry, 'key' | 'revision' | 'mode'> & { readonly isPermit?: boolean }
+
+/** The entry of a caller in this process. */
+export interface OwnEntry extends KnownEntry {
+  /** The number of permits of a semaphore. Undefined for a lock. */
+  readonly permits?: number | undefined
+}
 
 /** A list in the order of revisions. Entries that were imported together share one. */
 export class ByRevision<Item extends { readonly revision: number }> {
@@ -36,6 +43,7 @@ export class ByRevision<Item extends { readonly revision: number }> {
 
 export class KnownQueue {
   readonly #byKey = new Map<string, KnownEntry>()
+  /** All entries except permits. */
   readonly #all = new ByRevision<KnownEntry>()
   readonly #exclusive = new ByRevision<KnownEntry>()
   #newestRevision = 0
@@ -56,15 +64,16 @@ export class KnownQueue {
     return this.#byKey.get(key)?.revision === revision
   }
 
+  /** Every permit counts, because its revision does not tell where its holder stood in the queue. */
   countAhead(entry: KnownEntry): number {
-    return this.#all.countBefore(entry)
+    return this.#all.countBefore(entry) + this.#byKey.size - this.#all.items.length
   }
 
-  isBlocked(entry: KnownEntry): boolean {
-    return this.blockersOf(entry, 1).length > 0
+  isBlocked(entry: OwnEntry): boolean {
+    return entry.permits === undefined ? this.blockersOf(entry, 1).length > 0 : this.countAhead(entry) >= entry.permits
   }
 
-  /** Returns the nearest `limit` of the entries that this one must wait for. */
+  /** Returns the nearest `limit` of the entries that this one may have to wait for, without permits. */
   blockersOf(entry: KnownEntry, limit: number): KnownEntry[] {
     const candidates = entry.mode === 'exclusive' ? this.#all : this.#exclusive
     const end = candidates.countBefore(entry)
@@ -111,14 +120,15 @@ export class KnownQueue {
     }
   }
 
-  #add({ key, revision, mode }: KnownEntry): void {
+  #add({ key, revision, mode, isPermit }: KnownEntry): void {
     if (revision <= (this.#byKey.get(key)?.revision ?? 0)) return
     this.#remove(key)
     const entry = { key, revision, mode }
     this.#byKey.set(key, entry)
+    this.#newestRevision = Math.max(this.#newestRevision, revision)
+    if (isPermit) return
     this.#all.add(entry)
     if (mode === 'exclusive') this.#exclusive.add(entry)
-    this.#newestRevision = Math.max(this.#newestRevision, revision)
   }
 
   #remove(key: string): void {

@@ -15,6 +15,7 @@
  * 3. That shard is the one in which 0.1.0-preview kept the lock's record, so a token is greater than all earlier
  *    tokens. Such a record may still be stored under the prefix. It is no queue entry, and is ignored.
  * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
+ * 5. A semaphore's waiters sort before its permits, so one scan cannot miss a waiter that takes a permit meanwhile.
  */
 import { asBuffer } from '../base/bytes.js'
 import type { KeyValue } from '../kv/kv.js'
@@ -22,8 +23,7 @@ import { formatTag, hasTag } from '../protocol/keys/sharding.js'
 
 /**
  * The purpose of a queue. A lock has one queue, `lock`, whose first entry holds it. A semaphore has two: `door` is the
- * waiting queue, whose first entry takes the next free permit, and `permit` lists the holders. These strings are
- * stored.
+ * waiting queue, whose first entries take the free permits, and `permit` lists the holders. These strings are stored.
  */
 export type QueueKind = 'lock' | 'door' | 'permit'
 /** Whether a lock has a single holder (`exclusive`), or may have several holders at once (`shared`). */
@@ -49,6 +49,8 @@ export interface QueueEntry {
   readonly id: string
   readonly revision: number
   readonly mode: LockMode
+  /** Whether the entry is a permit, in a scan of both queues of a semaphore. */
+  readonly isPermit: boolean
   readonly value: Uint8Array
 }
 
@@ -60,13 +62,16 @@ const idLength = 2 * randomIdBytes + sequenceLength
 export const defaultPrefix = 'quorate/lock/'
 const modeSuffixes = { exclusive: 'x', shared: 's' } as const
 
-/** Returns the prefix of all keys of one queue. */
-export function queuePrefix(prefix: string, name: string, kind: QueueKind): string {
+/** Returns the prefix of all keys of the lock and the semaphore with a name. */
+export function namePrefix(prefix: string, name: string): string {
   const fullName = prefix + name
-  return `${hasTag(fullName) ? `${fullName}#` : `${prefix}${formatTag(fullName)}##`}${kind}/`
+  return hasTag(fullName) ? `${fullName}#` : `${prefix}${formatTag(fullName)}##`
 }
 
-export const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
+/** Returns the prefix of all keys of one queue. */
+export function queuePrefix(prefix: string, name: string, kind: QueueKind): string {
+  return `${namePrefix(prefix, name)}${kind}/`
+}
 
 /** `session` is the session's random id, in hexadecimal. */
 export function entryId(session: string, sequence: number): string {
@@ -77,12 +82,18 @@ export function entryKey(queue: string, id: string, mode: LockMode): string {
   return queue + id + modeSuffixes[mode]
 }
 
-/** Parses a key under a queue's prefix. Returns undefined if the key belongs to another lock. */
+/**
+ * Parses a key under a `queuePrefix`, or under a `namePrefix`, which stands for both queues of the semaphore. Returns
+ * undefined if the key belongs to another lock.
+ */
 export function parseEntry(queue: string, { key, revision, value }: Omit<KeyValue, 'version'>): QueueEntry | undefined {
   const text = asBuffer(key).toString()
-  if (text.length !== queue.length + idLength + 1 || !text.startsWith(queue)) return undefined
+  const idAt = text.length - idLength - 1
+  const kind = text.slice(queue.length, idAt)
+  const isInQueue = queue.endsWith('/') ? idAt === queue.length : kind === 'door/' || kind === 'permit/'
+  if (!isInQueue || !text.startsWith(queue)) return undefined
   const mode = text.endsWith(modeSuffixes.shared) ? 'shared' : 'exclusive'
-  return { key: text, id: text.slice(queue.length, -1), revision, mode, value }
+  return { key: text, id: text.slice(idAt, -1), revision, mode, isPermit: kind === 'permit/', value }
 }
 
 /** Returns the entry that a waiter behind `ahead` must wait for, or undefined if the waiter holds the lock. */

@@ -21,7 +21,7 @@ import { HeldTime } from '../base/held-time.js'
 import { retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
-import type { KeyValue, KV, Lease, TxnOperation } from '../kv/kv.js'
+import type { KeyValue, KV, Lease, TxnOperation, WriteResult } from '../kv/kv.js'
 import type { LockLostReason } from './errors.js'
 import { entryId, randomIdBytes } from './queue-entries.js'
 import type { LocksEvents } from './types.js'
@@ -123,8 +123,8 @@ export class Session {
     if (this.#entryCount === 0) void this.#revoke()
   }
 
-  /** Writes an entry that is attached to the lease, and resolves to its revision. Rejects if the session ends first. */
-  async addEntry(key: string, value: string): Promise<number> {
+  /** Writes an entry that is attached to the lease, and resolves to the put's result. Rejects if the session ends first. */
+  async addEntry(key: string, value: string): Promise<Pick<WriteResult, 'revision'>> {
     const { kv } = this.#options
     this.#countEntry()
     this.#keys.add(key)
@@ -132,9 +132,9 @@ export class Session {
       return await this.#write(async (wait) => {
         try {
           // Nobody else writes this key, so if it exists, an earlier attempt succeeded.
-          return (await kv.put(key, value, { lease: this.#lease, ifVersion: 0, ...wait })).revision
+          return await kv.put(key, value, { lease: this.#lease, ifVersion: 0, ...wait })
         } catch (error) {
-          if (error instanceof ConditionFailedError) return error.actualRevision
+          if (error instanceof ConditionFailedError) return { revision: error.actualRevision }
           throw error
         }
       })

@@ -3,11 +3,13 @@
  *
  * With a fair share of the waiters, it watches the whole queue, so that neither an arrival nor a hand-over needs a read.
  * Otherwise it watches only the entry that blocks its first waiter, so that a release does not wake every process.
+ * Any release can admit the first waiters of a semaphore, so as many of them as it has permits watch the whole queue.
  *
  * Invariants:
  * 1. The scan that serves a call starts after that call, so it includes everything that was written before.
  * 2. A waiter gets its turn only when all entries ahead of it are known, and none of them blocks it.
  * 3. Each watch is followed by a read before its events are used. While no watch is available, the read is repeated.
+ * 4. The events of a transaction are applied together, so a waiter that takes a permit is counted throughout.
  */
 
 import { detached } from '../base/detached.js'
@@ -16,11 +18,11 @@ import { getOrCreate } from '../base/get-or-create.js'
 import { retry } from '../base/retry.js'
 import { nextTick, type Runtime } from '../base/runtime.js'
 import type { KV, ScanOptions, WatchChange } from '../kv/kv.js'
-import { ByRevision, type KnownEntry, KnownQueue } from './known-queue.js'
+import { ByRevision, KnownQueue, type OwnEntry } from './known-queue.js'
 import { parseEntry, type QueueEntry } from './queue-entries.js'
 import { ignore, retryPolicy, untilDeleted, watchChanges } from './waiting.js'
 
-interface Waiter extends KnownEntry {
+interface Waiter extends OwnEntry {
   readonly onPlaced: (ahead: number) => void
   readonly resolve: (exists: boolean) => void
   readonly reject: (error: unknown) => void
@@ -86,9 +88,9 @@ export class SharedQueue {
    * Resolves to true when no entry ahead blocks this one, and to false if it was deleted. If it has to wait, `onPlaced`
    * is called once. A caller that gives up must call `leave`.
    */
-  untilTurn({ key, revision, mode }: KnownEntry, onPlaced: Waiter['onPlaced']): Promise<boolean> {
+  untilTurn({ key, revision, mode, permits }: OwnEntry, onPlaced: Waiter['onPlaced']): Promise<boolean> {
     return new Promise((resolve, reject) => {
-      const waiter = { key, revision, mode, onPlaced, resolve, reject }
+      const waiter = { key, revision, mode, permits, onPlaced, resolve, reject }
       this.#waiters.set(key, waiter)
       this.#unplaced.add(waiter)
       this.#dismissIfGone(key)
@@ -137,7 +139,12 @@ export class SharedQueue {
       this.#following?.target === this.prefix
         ? share >= 0.5 || first === undefined || this.#unplaced.items.length > 0
         : share >= 1 && this.#waiters.size > 1
-    return wantsAll ? this.prefix : first && this.known.blockersOf(first, 1)[0]!.key
+    if (wantsAll) return this.prefix
+    if (first === undefined) return undefined
+    // Whenever this waiter could go on, so can those ahead of it, and they leave the queue of a semaphore by doing so.
+    const { permits = 1 } = first
+    const blockers = this.known.blockersOf(first, permits)
+    return blockers.length < permits ? this.prefix : blockers[0]!.key
   }
 
   #follow(target: string | undefined): void {
@@ -163,12 +170,16 @@ export class SharedQueue {
   }
 
   async #followQueue(signal: AbortSignal): Promise<void> {
+    const transaction: WatchChange[] = []
     for await (const change of watchChanges(this.#kv, this.#runtime, { prefix: this.prefix }, signal)) {
       signal.throwIfAborted()
-      if (typeof change !== 'string') this.#apply(change)
-      else {
+      if (typeof change === 'string') {
+        transaction.length = 0
         this.#watch = change === 'watching' ? Symbol() : null
         await this.#retry(signal, () => this.read())
+      } else {
+        transaction.push(change)
+        if (change.isLast !== false) this.#apply(transaction.splice(0))
       }
     }
   }
@@ -177,8 +188,10 @@ export class SharedQueue {
   async #followBlocker(key: string, signal: AbortSignal): Promise<void> {
     await untilDeleted(this.#kv, this.#runtime, key, signal, (read) => this.#retry(signal, read))
     signal.throwIfAborted()
-    this.known.onDeleted(key)
     const waiters = this.#placed.items
+    // The waiter of a semaphore may have taken a permit, which only a scan reveals.
+    if (waiters[0]?.permits !== undefined) return this.#follow(this.prefix)
+    this.known.onDeleted(key)
     const isNext = waiters.length === 1 && this.known.countAhead(waiters[0]!) === 0
     for (let limit = firstCheckKeys; !isNext; limit = laterCheckKeys) {
       const blockers = this.known.blockersOf(waiters[0]!, limit)
@@ -198,15 +211,16 @@ export class SharedQueue {
     this.#advance()
   }
 
-  #apply({ type, key, revision, isLast }: WatchChange): void {
-    const entry = parseEntry(this.prefix, { key, revision, value: noValue })
-    if (entry !== undefined) {
+  #apply(transaction: readonly WatchChange[]): void {
+    for (const { type, key, revision } of transaction) {
+      const entry = parseEntry(this.prefix, { key, revision, value: noValue })
+      if (entry === undefined) continue
       this.known.onEvent(type, entry)
       this.#dismissIfGone(entry.key)
     }
     // Whatever has deleted a holder, such as `clear`, may have deleted its successors too. So all the events that have
     // arrived are applied first. `defer` would be too late for the next release to share a write with the next arrival.
-    if (isLast === false || this.#isAdvanceDue) return
+    if (this.#isAdvanceDue) return
     this.#isAdvanceDue = true
     nextTick(() => {
       this.#isAdvanceDue = false
@@ -228,6 +242,10 @@ export class SharedQueues {
   constructor(kv: KV, runtime: Runtime) {
     this.#kv = kv
     this.#runtime = runtime
+  }
+
+  has(prefix: string): boolean {
+    return this.#queues.has(prefix)
   }
 
   borrow(prefix: string): SharedQueue {

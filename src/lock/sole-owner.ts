@@ -7,7 +7,7 @@
 import { runtimeOf } from '../base/runtime.js'
 import { workOf } from '../base/store-work.js'
 import type { KV } from '../kv/kv.js'
-import { entryKeySuffix } from './queue-entries.js'
+import { entryKeySuffix } from '../protocol/keys/lock-entries.js'
 
 const writeTimeoutMs = 2000
 

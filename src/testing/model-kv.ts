@@ -68,6 +68,7 @@ import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { runUpdate } from '../kv/transactions/run-update.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
 import { LeaseAction } from '../protocol/entries/expiry.js'
+import { rivalsPrefixOf, withQueueLength } from '../protocol/keys/lock-entries.js'
 import { shardOf } from '../protocol/keys/sharding.js'
 import { defaultLimits } from '../protocol/limits.js'
 import type { HistoryEvent } from '../protocol/messages/watch-protocol.js'
@@ -252,9 +253,12 @@ export class ModelKV implements Store {
     const expiry = expiryOf(options)
     const leases = this.#arguments.leases(options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    return this.#put([{ name: modelKey(bytes) }], wait, () =>
-      this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)),
-    )
+    return this.#put([{ name: modelKey(bytes) }], wait, () => {
+      const result = this.store.write(bytes, content, condition, this.#resolveExpiry(expiry))
+      const prefix = leases.length > 0 ? rivalsPrefixOf(modelKey(bytes)) : undefined
+      if (prefix === undefined) return result
+      return withQueueLength(result, this.store.page({ prefix, reverse: false }, Number.POSITIVE_INFINITY).length)
+    })
   }
 
   /** Makes a write that has puts, unless one of them would bypass an index. */

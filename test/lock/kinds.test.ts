@@ -81,6 +81,9 @@ describe('a semaphore', () => {
         const work = async ({ guard }: { guard?: unknown } = {}) => {
           expect(guard).to.equal(undefined)
           order.push(number)
+          // Permits that are free together are taken together, but each earlier caller has one set aside.
+          const overtaken = number - order.filter((earlier) => earlier < number).length
+          expect(inside + overtaken).to.be.below(3)
           most = Math.max(most, ++inside)
           await world.runtime.sleep(50 + world.runtime.random() * 100)
           inside--
@@ -91,7 +94,7 @@ describe('a semaphore', () => {
       await Promise.all(all)
     })
     expect(most).to.equal(3)
-    expect(order).to.deep.equal([...order].sort((one, other) => one - other))
+    expect(order).to.have.length(20)
     expect(world.keys).to.equal(0)
   })
 
@@ -402,7 +405,7 @@ describe('the session of a process', () => {
     expect(world.store.leases.size).to.equal(1)
     const { requestsSent } = kv
     await world.runtime.settle(locks.acquire('another').then((handle) => handle.release()))
-    expect(kv.requestsSent - requestsSent, 'a place, a look, and the place given back').to.equal(3)
+    expect(kv.requestsSent - requestsSent, 'a put and a delete').to.equal(2)
     await world.runtime.advance(3 * ttlMs)
     expect(first.map(({ held }) => held)).to.deep.equal([true, true, true, true])
     process.pause()

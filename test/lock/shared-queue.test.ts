@@ -154,7 +154,7 @@ describe('the waiters of one process', () => {
 
 describe('a known queue', () => {
   const entry = (revision: number) =>
-    ({ key: `${revision}`, id: '', revision, mode: 'exclusive', value: new Uint8Array(0) }) as const
+    ({ key: `${revision}`, id: '', revision, mode: 'exclusive', isPermit: false, value: new Uint8Array(0) }) as const
 
   it('does not trust a scan for the entries that were written during it, whose predecessors it may have passed', async () => {
     const known = new KnownQueue()

@@ -97,7 +97,14 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   shard: { sources: ['base', 'transport', 'raft', 'protocol'], packages: ['node:', '@msgpack/msgpack'] },
   lock: {
-    sources: ['base', 'kv/kv.ts', 'kv/option-shapes.ts', 'kv/order/call-window.ts', 'protocol/keys/sharding.ts'],
+    sources: [
+      'base',
+      'kv/kv.ts',
+      'kv/option-shapes.ts',
+      'kv/order/call-window.ts',
+      'protocol/keys/lock-entries.ts',
+      'protocol/keys/sharding.ts',
+    ],
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {

@@ -63,9 +63,9 @@ export const lockMutations: readonly NodeMutation[] = [
       const revisions = new Map<string, number>()
       seams.replace(Session, 'addEntry', (addEntry) => {
         return async function (key, value) {
-          const revision = await addEntry.call(this, key, value)
-          revisions.set(key, revision)
-          return revision
+          const written = await addEntry.call(this, key, value)
+          revisions.set(key, written.revision)
+          return written
         }
       })
       seams.replace(Session, 'replaceEntry', (replaceEntry) => {

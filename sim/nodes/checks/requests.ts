@@ -15,6 +15,7 @@ import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from 
 import type { ReadPosition } from '../../../src/kv/kv.js'
 import { CommandStatus, CommandType, metaGroup, metaShard } from '../../../src/protocol/entries/command.js'
 import { actionOf, StepAction } from '../../../src/protocol/entries/commit-step.js'
+import { rivalsPrefixOf } from '../../../src/protocol/keys/lock-entries.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../src/protocol/messages/kv-protocol.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
@@ -206,6 +207,19 @@ export class RequestLedger {
     return { ...operation, resolve, reject }
   }
 
+  /** Whether a put has joined the queue of a lock, and that queue has had this length while the entry was in it. */
+  #isQueueLength(put: Effect | undefined, bodyText: string | undefined): boolean {
+    const prefix = put && rivalsPrefixOf(put.key)
+    if (prefix === undefined || bodyText?.length !== 1) return false
+    const queue = [...this.#checker.writes].filter(([key]) => key.startsWith(prefix))
+    return queue
+      .flatMap(([, writes]) => writes)
+      .some(({ revision }) => {
+        const present = queue.filter(([, writes]) => writes.findLast((write) => write.revision <= revision)?.version)
+        return present.length === bodyText.charCodeAt(0) && present.some(([key]) => key === put!.key)
+      })
+  }
+
   #trackRead(operation: ReadOperation): ReadOperation {
     let position: ReadPosition | null = null
     const onPosition = (reported: ReadPosition) => {
@@ -354,7 +368,7 @@ export class RequestLedger {
           actual.version === version &&
           actual.revision === revision &&
           // The leader adds the key to a conflict that it has marked.
-          (actual.bodyText === bodyText || bodyText === contendedKey)
+          (actual.bodyText === bodyText || bodyText === contendedKey || this.#isQueueLength(effects[0], bodyText))
         if (!known.some(matches)) {
           return this.#checker.violation(
             'K4',

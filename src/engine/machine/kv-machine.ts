@@ -30,7 +30,7 @@ import { accessOf } from '../../protocol/keys/footprint.js'
 import { isPinEntry, readPinStep } from '../../protocol/messages/pin-protocol.js'
 import { invariant } from '../../raft/invariant.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
-import type { ShardSize } from '../storage/state/state-layout.js'
+import { type ShardSize, valuePrefix } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { ArchiveReader } from './archive-reader.js'
 import { Barriers } from './barriers.js'
@@ -413,6 +413,14 @@ export class KvMachine {
   /** Reads a key. The caller must have checked that the group serves the key's shard. */
   read(key: Uint8Array): ValueRecord | undefined {
     return this.#values.get(toLatin1(key))
+  }
+
+  /** Returns the number of keys with a prefix that ends in an ASCII character, if that is known without a read. */
+  knownCount(prefix: string): number | undefined {
+    const gte = valuePrefix + prefix
+    const lt = gte.slice(0, -1) + String.fromCharCode(gte.charCodeAt(gte.length - 1) + 1)
+    const known = this.#values.spans.find({ gte, lt }, false)
+    return known?.rest === null ? known.keys.length : undefined
   }
 
   /** Reads a key into the cache, so that a write of it that follows need not read the database again. */

@@ -30,6 +30,7 @@ import { type GroupSpace, SpaceGate, type SpaceRefusal } from '../space/space-ga
 import { toRefusal, withPlaceholders } from '../space/space-refusal.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, replyCorrupt } from './corrupt-replica.js'
+import { QueueLengths } from './queue-lengths.js'
 import { RangeCheck } from './range-check.js'
 import type { ServiceContext } from './shard-gate.js'
 
@@ -38,12 +39,14 @@ export type OnUnguarded = (name: string) => void
 
 export class WriteService {
   readonly #context: ServiceContext
+  readonly #queueLengths: QueueLengths
   readonly #spaceGate: SpaceGate | undefined
   readonly #onUnguarded: OnUnguarded | undefined
 
   constructor(context: ServiceContext, space: GroupSpace | undefined, onUnguarded?: OnUnguarded) {
     this.#onUnguarded = onUnguarded
     this.#context = context
+    this.#queueLengths = new QueueLengths(context)
     this.#spaceGate = space && new SpaceGate(context.runtime, context.ownership, space)
   }
 
@@ -96,7 +99,7 @@ export class WriteService {
         endReservation?.(!results?.some((result) => result.status === CommandStatus.again && !isNoSpace(result)))
         for (const command of commands) if (isStep(command) && !command.respectsGuards) this.#reportCatalogs(command)
         if (results === null) refuse(replica, failure!, reply)
-        else replyResults(replica, results, reply)
+        else this.#queueLengths.add(replica, commands, results, (all) => replyResults(replica, all, reply))
       }
       if (refusal === null) this.#append(replica, payload, commands, finish)
       else this.#appendWithout(replica, payload, commands, refusal, finish)

@@ -72,6 +72,7 @@ import { encodeInteger } from '../../protocol/entries/integer.js'
 import { readStepResults, type Step, StepKind, type StepResult } from '../../protocol/entries/transaction.js'
 import type { TransactionRecovery } from '../../protocol/entries/unfinished-transactions.js'
 import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
+import { withQueueLength } from '../../protocol/keys/lock-entries.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
 import type { ReadResult } from '../../protocol/messages/kv-protocol.js'
 import { clear } from '../../view/clear.js'
@@ -221,8 +222,8 @@ export class KvClient implements Store, Partitioned {
     const options = checkOptions(kvShapes.put, rawOptions)
     const content = this.#arguments.value(value)
     const bytes = this.#arguments.key(key)
-    const { version, revision } = await this.#writes.writeExpiring(CommandType.put, bytes, content, options)
-    return { version, revision }
+    const { version, revision, body } = await this.#writes.writeExpiring(CommandType.put, bytes, content, options)
+    return body === undefined ? { version, revision } : withQueueLength({ version, revision }, body[0]!)
   }
 
   lease(options: LeaseOptions): Lease {

@@ -5,7 +5,7 @@
 import { createLocks, type Locks } from '../../../src/lock/index.js'
 import { decodeRecord, parseEntry, queuePrefix } from '../../../src/lock/queue-entries.js'
 import { type ModelFaults, ModelKV } from '../../../src/testing/model-kv.js'
-import { ModelStore } from '../../../src/testing/model-store.js'
+import { ModelStore, type ModelWrite } from '../../../src/testing/model-store.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 
 export interface WorldClient {
@@ -48,11 +48,14 @@ export class World {
   readonly clients: WorldClient[] = []
   readonly changes: QueueChange[] = []
   onChange: (change: QueueChange) => void = () => {}
+  onWrite: (write: ModelWrite) => void = () => {}
 
   constructor(seed: number) {
     this.runtime = new SimulatedRuntime({ seed })
     this.store = new ModelStore({
-      onWrite: ({ key, revision }) => {
+      onWrite: (write) => {
+        const { key, revision } = write
+        this.onWrite(write)
         if (!/^quorate\/lock\/(\{quorate\/lock\/l\}#|\{l\})#lock/.test(new TextDecoder().decode(key))) return
         const change = { atMs: this.runtime.nowMs(), revision, record: this.record() }
         this.changes.push(change)
