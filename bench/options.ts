@@ -243,6 +243,8 @@ export function parseOptions(args: readonly string[]): BenchOptions {
         )
       return peer
     })
+  // The callers of the benchmark's own client share a lease, so etcd would take them for one owner.
+  if (values.waiters !== undefined && peers.includes('etcd')) throw new Error('With --waiters, use etcd3 for etcd')
   const operations = (values.ops ?? 'put,get').split(',').map((name): OperationName => {
     if (name !== 'put' && name !== 'get' && name !== 'lock')
       throw new Error(`Expected --ops to list put, get and lock, got ${JSON.stringify(name)}`)

@@ -68,6 +68,7 @@ describe('the benchmark options', () => {
     ['--ops', 'scan'],
     ['--peer', 'mysql'],
     ['--rounds', '0'],
+    ['--waiters', '4', '--peer', 'etcd'],
     ['--bogus'],
   ]) {
     it(`refuse ${wrong.join(' ')}`, () => {
