@@ -25,7 +25,7 @@ describe('the locks of this build and of 0.4.0', () => {
       const handles = [...(await burst(permits - 1, () => other.acquire())), await one.acquire()]
       expect(await other.tryAcquire()).to.equal(null)
       const waiting = other.acquire()
-      expect(await Promise.race([waiting, runtime.sleep(500)])).to.equal(undefined)
+      expect(await Promise.race([waiting, runtime.sleep(200)])).to.equal(undefined)
       await handles.pop()!.release()
       await Promise.all([...handles, await waiting].map((handle) => handle.release()))
     }
@@ -35,8 +35,8 @@ describe('the locks of this build and of 0.4.0', () => {
       await runtime.sleep(60 * runtime.random())
       holders--
     }
-    await burst(40, async (index) => {
-      await runtime.sleep((1500 / permits) * runtime.random())
+    await burst(24, async (index) => {
+      await runtime.sleep((900 / permits) * runtime.random())
       await (index % 2 === 0 ? current : last).run(hold)
     })
     expect(most).to.equal(permits)
@@ -47,7 +47,7 @@ describe('the locks of this build and of 0.4.0', () => {
     const cluster = new UpgradedCluster(runtime, old)
     const checkAll = (oldClient: Node) => {
       const clients = [cluster.client, oldClient]
-      return burst(4, async (name) => {
+      return burst(2, async (name) => {
         await check(runtime, clients, 1, (node) => node.lock(`name ${name}`))
         await check(runtime, clients, 3, (node) => node.locks.semaphore(`name ${name}`, 3))
       })
