@@ -36,9 +36,8 @@ export class LeaseRecord implements StateRecord {
   }
 
   add(key: string): void {
-    if (this.#keys.has(key)) return
-    this.#keys.add(key)
-    this.#keyBytes += key.length
+    const { size } = this.#keys
+    if (this.#keys.add(key).size > size) this.#keyBytes += key.length
   }
 
   remove(key: string): void {

@@ -3,7 +3,7 @@
  * a cache of the others (clean).
  *
  * It is a single table rather than an overlay in front of a cache, so that applying a command looks up each key only
- * once. A lookup in LevelDB's memtable costs more than all the rest of a put. Keys are latin1 strings (`toLatin1`), so
+ * once. A lookup in LevelDB costs more than all the rest of a put. Keys are latin1 strings (`toLatin1`), so
  * string order equals byte order.
  *
  * Invariants:
@@ -18,6 +18,7 @@
 import type { Writer } from '../../../base/codec.js'
 import { type RangeOptions, SortedBag } from '../../../base/sorted-keys.js'
 import { invariant } from '../../../raft/invariant.js'
+import { KeyRing, RingItem } from './key-ring.js'
 
 /** The value that the state holds under a key. It is encoded only when it is flushed. */
 export interface StateRecord {
@@ -43,8 +44,7 @@ export interface Slot {
   readonly record: StateRecord | null
 }
 
-class TableSlot implements Slot {
-  readonly key: string
+class TableSlot extends RingItem implements Slot {
   record: StateRecord | null
   /** The generation of the last change: 0 if the record was read from the database, -1 once the slot is evicted. */
   generation = 0
@@ -57,7 +57,7 @@ class TableSlot implements Slot {
   frozen: StateRecord | null = null
 
   constructor(key: string, record: StateRecord | null, bytes: number) {
-    this.key = key
+    super(key)
     this.record = record
     this.bytes = bytes
   }
@@ -73,8 +73,7 @@ const slotOverheadBytes = 140
 
 export class RecordTable {
   readonly #cacheBytes: () => number
-  #slots = new Map<string, TableSlot>()
-  #clockHand: Iterator<[string, TableSlot]> | null = null
+  readonly #slots = new KeyRing<TableSlot>()
   #generation = 1
   #missesWhileFull = 0
   /** The total size of all slots. */
@@ -164,13 +163,13 @@ export class RecordTable {
   #add(key: string, record: StateRecord | null): TableSlot {
     const bytes = sizeOf(key, record)
     const slot = new TableSlot(key, record, bytes)
-    this.#slots.set(key, slot)
+    this.#slots.add(slot)
     this.#bytes += bytes
     return slot
   }
 
   #remove(slot: TableSlot): void {
-    this.#slots.delete(slot.key)
+    this.#slots.delete(slot)
     this.#bytes -= slot.bytes
     slot.generation = -1
   }
@@ -198,13 +197,7 @@ export class RecordTable {
   #evict(): void {
     const maxBytes = this.#cacheBytes() + this.#dirtyBytes
     for (let steps = 8; steps > 0 && this.#bytes > maxBytes; steps--) {
-      this.#clockHand ??= this.#slots.entries()
-      const next = this.#clockHand.next()
-      if (next.done === true) {
-        this.#clockHand = null
-        continue
-      }
-      const slot = next.value[1]
+      const slot = this.#slots.visit()!
       if (slot.generation !== 0 && (slot.generation === this.#generation || this.#frozen !== null)) continue
       if (slot.used) {
         slot.used = false
