@@ -89,6 +89,8 @@ export class Host implements ReplicaHost {
   #proposedBytes = 0
   #writing: Promise<void> | null = null
   #cycleScheduled = false
+  /** Whether a leader has sent new entries in the current cycle. */
+  #hasDrainedAppends = false
   #stopped = false
   #failed = false
   /** The number of log writes started, for counting fsyncs. */
@@ -169,16 +171,16 @@ export class Host implements ReplicaHost {
    * one refuses proposals, any node that can still write is the better leader.
    */
   isTooFull(node: NodeId): boolean {
-    return this.freeBytesOn(node) < (this.#isBacklogged ? lastBytes : (this.#space?.floorBytes ?? 0))
+    return this.freeBytesOn(node) < (this.#isBacklogged() ? lastBytes : (this.#space?.floorBytes ?? 0))
   }
 
-  get #isBacklogged(): boolean {
+  #isBacklogged(): boolean {
     return this.#gate?.isBacklogged(this.#nextWrite.bytes + this.#proposedBytes) ?? false
   }
 
   /** Refuses a proposal while the log is too far behind, unless it fits into the group's allowance for the term. */
   admitProposal({ group, term }: Replica, bytes: number): boolean {
-    if (this.#isBacklogged && !this.#fitsTerm(group, term, this.#proposedBytes + bytes)) return false
+    if (this.#isBacklogged() && !this.#fitsTerm(group, term, this.#proposedBytes + bytes)) return false
     this.#proposedBytes += bytes
     return true
   }
@@ -192,7 +194,7 @@ export class Host implements ReplicaHost {
   }
 
   /** It visits every group, so it counts nothing while flushes keep up and the reserve covers them (invariant 4). */
-  get #unflushedBytes(): number {
+  #unflushedBytes(): number {
     if (!this.isSpaceLow && !this.#space?.hasWaitingWrites) return 0
     return this.replicas.reduce((sum, replica) => sum + replica.unflushedBytes, 0)
   }
@@ -238,7 +240,10 @@ export class Host implements ReplicaHost {
       replica.core.step({ type: 'tick', nowMs })
       replica.core.step({ type: 'message', message })
     })
-    this.wake(replica)
+    const { core } = replica
+    // A reply that comes after those of a majority leaves a leader nothing to do.
+    if (replica.isLeader && !core.dirty && core.commitIndex === replica.appliedIndex) this.#alarm.set(core.nextTickMs)
+    else this.wake(replica)
   }
 
   #hasRoomFor(group: number, { term, entries }: AppendRequest): boolean {
@@ -306,6 +311,9 @@ export class Host implements ReplicaHost {
       hosted.dirty = false
       if (!hosted.replica.stopped) this.#guard(hosted.replica, () => this.#drain(hosted))
     }
+    // A commit waits for the followers' writes, which can start only after these messages have arrived.
+    if (this.#hasDrainedAppends) this.#raftMessenger.flush()
+    this.#hasDrainedAppends = false
     if (this.#writing === null) this.#startWrite()
     const applyUntilMs = this.#options.runtime.nowMs() + applySliceMs
     for (const { replica } of dirty) replica.apply(applyUntilMs)
@@ -320,6 +328,7 @@ export class Host implements ReplicaHost {
     const output = replica.core.drain()
     for (const message of output.sendNow) this.#raftMessenger.send(replica, message)
     if (output.persist !== null) {
+      this.#hasDrainedAppends ||= replica.isLeader
       replica.assertWritable(output.persist)
       this.#nextWrite.add(replica.group, output.persist)
       // Drop acknowledgements of entries that were truncated before being written: they would cover entries that were
@@ -377,7 +386,7 @@ export class Host implements ReplicaHost {
 
   #startWrite(): void {
     if (this.#nextWrite.isEmpty) return
-    const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes, this.#unflushedBytes) ?? true
+    const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes, this.#unflushedBytes()) ?? true
     const bytes = isAdmitted ? this.#nextWrite.bytes : 0
     this.#activity.onWrite(bytes)
     // Compactions free space, so they never wait for it.

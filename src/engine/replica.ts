@@ -390,7 +390,7 @@ export class Replica implements TimedReplica {
     if (this.#applying || this.#stopped) return
     try {
       this.#store.flushIfDue()
-      while (!this.#stopped && this.appliedIndex < this.#lastApplicable) {
+      while (!this.#stopped && this.appliedIndex < this.#lastApplicable()) {
         if (this.#options.runtime.nowMs() >= untilMs) return this.#continueAfter(null)
         // The host calls `apply` again after its next log write. Reads must not wait for one that has no space.
         if (this.#store.awaitsLog && !this.#options.host.awaitsSpace) return
@@ -398,7 +398,7 @@ export class Replica implements TimedReplica {
         // A follower waits for a flush without space, because only a leader's reads need the latest entries. Otherwise
         // its next flush could grow too large to fit. The host calls `apply` again after the flush.
         if (this.#store.hasTooManyChanges && !this.isLeader) return
-        const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable, applyReadBytes)
+        const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable(), applyReadBytes)
         if (entries.length === 0) return this.#continueAfter(this.#applyFromLog())
         for (const entry of entries) this.#applyEntry(entry)
         this.#reportApplied()
@@ -408,7 +408,7 @@ export class Replica implements TimedReplica {
     }
   }
 
-  get #lastApplicable(): number {
+  #lastApplicable(): number {
     const index = Math.min(this.core.commitIndex, this.corruption?.applyLimit ?? Number.POSITIVE_INFINITY)
     // A state that is ahead of a log which waits for space cannot be flushed, so that log could not be compacted.
     return !this.isLeader && this.#options.host.isSpaceLow ? Math.min(index, this.core.status().durableIndex) : index
@@ -419,7 +419,7 @@ export class Replica implements TimedReplica {
    */
   async #applyFromLog(): Promise<void> {
     const first = this.appliedIndex + 1
-    const entries = await this.#options.log.read(this.group, first, this.#lastApplicable, applyReadBytes)
+    const entries = await this.#options.log.read(this.group, first, this.#lastApplicable(), applyReadBytes)
     // A Raft snapshot may be replacing the state in the meantime (hazard D6.47). Applying resumes after the install.
     if (this.#stopped || this.#store.isInstalling || this.appliedIndex >= first) return
     for (const entry of entries) {

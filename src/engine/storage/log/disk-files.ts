@@ -42,22 +42,27 @@ async function createFile(calls: FileCalls, path: string, bytes: number): Promis
 
 async function openFile(calls: FileCalls, path: string): Promise<LogFile> {
   const descriptor = await calls.open(path, constants.O_RDWR | (usesDsync ? constants.O_DSYNC : 0))
-  const inFlight = new Set<Promise<unknown>>()
+  let inFlight = 0
   let closing: Promise<void> | undefined
+  const unused = Promise.withResolvers<void>()
+  const onSettled = () => {
+    if (--inFlight === 0 && closing !== undefined) unused.resolve()
+  }
   /** The number of a closed descriptor may belong to another file, so no call may overlap or follow `close`. */
   const whileOpen = <Result>(call: () => Promise<Result>): Promise<Result> => {
     if (closing !== undefined) return Promise.reject(new ClosedError(`${path} is closed`))
-    const result = call().finally(() => inFlight.delete(result))
-    inFlight.add(result)
+    const result = call()
+    inFlight++
+    result.then(onSettled, onSettled)
     return result
   }
   return {
     // A read may be large and slow, so it stays in the thread pool, where no commit waits behind it.
     read: (position, length) => whileOpen(() => readAll(descriptor, position, length)),
     write: (bytes, position) =>
-      whileOpen(async () => {
-        await calls.write(descriptor, bytes, position)
-        if (!usesDsync) await calls.sync(descriptor)
+      whileOpen(() => {
+        const written = calls.write(descriptor, bytes, position)
+        return usesDsync ? written : written.then(() => calls.sync(descriptor))
       }),
     // With O_DSYNC, a full disk could not be told from a failed sync, so this takes a descriptor of its own.
     extend: (position, length) =>
@@ -66,7 +71,8 @@ async function openFile(calls: FileCalls, path: string): Promise<LogFile> {
         await calls.fill(unsynced, position, length).finally(() => calls.close(unsynced))
       }),
     sync: () => whileOpen(() => calls.sync(descriptor)),
-    close: () => (closing ??= Promise.allSettled(inFlight).then(() => calls.close(descriptor))),
+    close: () =>
+      (closing ??= (inFlight === 0 ? Promise.resolve() : unused.promise).then(() => calls.close(descriptor))),
   }
 }
 

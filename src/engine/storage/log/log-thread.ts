@@ -99,8 +99,11 @@ export class LogThread implements FileCalls {
   readonly #poll = (): void => {
     if (this.#failure !== undefined) return
     const { state, numbers, data } = this.#views
-    const wait = Atomics.waitAsync(state, 0, State.requested)
-    if (wait.async) return void wait.value.then(this.#poll, this.#poll)
+    // `waitAsync` calls into the runtime and allocates, even if it has nothing to wait for.
+    if (Atomics.load(state, 0) === State.requested) {
+      const wait = Atomics.waitAsync(state, 0, State.requested)
+      if (wait.async) return void wait.value.then(this.#poll, this.#poll)
+    }
     const { resolve, reject } = this.#queue.shift()!
     if (Atomics.load(state, 0) === State.done) resolve(numbers[Field.descriptor]!)
     else {

@@ -84,7 +84,7 @@ export class SegmentPool {
     return [...this.#segments].filter((segment) => segment === this.current || segment.liveBytes > 0)
   }
 
-  get #segmentBytes(): number {
+  #segmentBytes(): number {
     const { segmentBytes, space } = this.#environment
     return Math.min(segmentBytes, space?.maxSegmentBytes() ?? segmentBytes)
   }
@@ -94,13 +94,13 @@ export class SegmentPool {
   }
 
   /** The offset at which the current file is full. */
-  get #capacity(): number {
-    return Math.min(this.current?.bytes ?? 0, this.#segmentBytes)
+  #capacity(): number {
+    return Math.min(this.current?.bytes ?? 0, this.#segmentBytes())
   }
 
   get #nextBytes(): number {
-    const segmentBytes = this.#segmentBytes
-    const wanted = Math.max(growthFactor * this.#capacity, segmentBytes / firstFileDivisor)
+    const segmentBytes = this.#segmentBytes()
+    const wanted = Math.max(growthFactor * this.#capacity(), segmentBytes / firstFileDivisor)
     return Math.min(segmentBytes, Math.ceil(wanted / blockBytes) * blockBytes)
   }
 
@@ -109,7 +109,7 @@ export class SegmentPool {
   }
 
   #hasReusableSize({ bytes }: Segment): boolean {
-    return bytes >= this.#nextBytes && bytes <= maxOvergrowth * this.#segmentBytes
+    return bytes >= this.#nextBytes && bytes <= maxOvergrowth * this.#segmentBytes()
   }
 
   #findReusable(): Segment | undefined {
@@ -122,10 +122,10 @@ export class SegmentPool {
    * is extended, up to a limit, so that commits do not wait for zeros to be written.
    */
   isFull(position: number): boolean {
-    if (position < this.#capacity) return false
+    if (position < this.#capacity()) return false
     if (this.#findReusable() !== undefined) return true
     // On a full disk, the rest of a large file is the only space there is.
-    return position >= 2 * this.#segmentBytes && (position >= this.current!.bytes || this.#hasRoom(this.#nextBytes))
+    return position >= 2 * this.#segmentBytes() && (position >= this.current!.bytes || this.#hasRoom(this.#nextBytes))
   }
 
   /** Makes a free file the current one, and creates it first if there is none. */
@@ -191,9 +191,9 @@ export class SegmentPool {
    * `isQuiet` keeps one free file, and only if it needs it soon.
    */
   tidy(position: number, isQuiet = false): void {
-    let allowance = slackSegments * this.#segmentBytes
+    let allowance = slackSegments * this.#segmentBytes()
     for (const segment of this.#segments) if (!this.#isFree(segment)) allowance += segment.bytes
-    if (isQuiet) allowance = position < this.#capacity / 2 ? 0 : maxOvergrowth * this.#segmentBytes
+    if (isQuiet) allowance = position < this.#capacity() / 2 ? 0 : maxOvergrowth * this.#segmentBytes()
     let hasSpare = false
     for (const segment of this.#segments) {
       if (!this.#isFree(segment)) continue
@@ -202,7 +202,7 @@ export class SegmentPool {
         hasSpare = true
       } else this.#remove(segment)
     }
-    if (hasSpare || this.#hasPrepared || position < this.#capacity / 2 || !this.#hasRoom(2 * this.#nextBytes)) return
+    if (hasSpare || this.#hasPrepared || position < this.#capacity() / 2 || !this.#hasRoom(2 * this.#nextBytes)) return
     this.#hasPrepared = true
     this.#inBackground(() => this.#create())
   }
@@ -224,7 +224,7 @@ export class SegmentPool {
 
   /** Returns the file with the smallest share of live records, if the files in use hold too much besides those. */
   findWasteful(isQuiet = false): Segment | undefined {
-    let excess = -(isQuiet ? 0.5 : slackSegments) * this.#segmentBytes
+    let excess = -(isQuiet ? 0.5 : slackSegments) * this.#segmentBytes()
     let emptiest: Segment | undefined
     for (const segment of this.#segments) {
       const { bytes, liveBytes } = segment

@@ -152,7 +152,7 @@ export class StateStore {
 
   /** Whether the changes behind the flush in flight exceed their limit, even if that flush waits for disk space. */
   get hasTooManyChanges(): boolean {
-    return this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes
+    return this.#flushing !== null && this.#unflushedBytes() > 2 * this.#options.flushBytes
   }
 
   /** Resolves when `congested` may have ended. */
@@ -160,14 +160,16 @@ export class StateStore {
     await (this.#installing ?? this.#progress?.promise)
   }
 
-  get #unflushedBytes(): number {
+  #unflushedBytes(): number {
     return Math.max(this.#table.dirtyBytes, this.#options.owner.bufferedBytes)
   }
 
-  get #isFull(): boolean {
+  #isFull(): boolean {
     const { flushBytes } = this.#options
     const { dirtyBytes, dirtyRecords } = this.#table
-    return this.#unflushedBytes >= flushBytes || dirtyBytes >= Math.max(flushBytes / 4, dirtyRecords * largeRecordBytes)
+    return (
+      this.#unflushedBytes() >= flushBytes || dirtyBytes >= Math.max(flushBytes / 4, dirtyRecords * largeRecordBytes)
+    )
   }
 
   /** True while a due flush waits for the log. The host resumes when its next log write completes. */
@@ -316,13 +318,13 @@ export class StateStore {
     this.#scheduleFlush()
   }
 
-  get #hasChanges(): boolean {
+  #hasChanges(): boolean {
     return this.#appliedIndex !== this.#flushedIndex || this.#hasLocalChanges
   }
 
   #scheduleFlush(): void {
-    if (this.#isFull) this.#due = true
-    else if (this.#hasChanges && this.#cancelTimer === null && !this.#options.isReadOnly) {
+    if (this.#isFull()) this.#due = true
+    else if (this.#hasChanges() && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
       this.#cancelTimer = runtime.schedule(jitter(runtime, flushAfterMs, 1, 0.75), () => this.#onTimer())
     }
@@ -352,7 +354,7 @@ export class StateStore {
       return
     this.#due = false
     this.#stopTimer()
-    if (this.#hasChanges) this.#startFlush()
+    if (this.#hasChanges()) this.#startFlush()
   }
 
   #startFlush(): void {
@@ -451,7 +453,7 @@ export class StateStore {
    * than they are flushed.
    */
   get #isUrgent(): boolean {
-    return this.#closed || this.#unflushedBytes > this.#options.flushBytes / 2
+    return this.#closed || this.#unflushedBytes() > this.#options.flushBytes / 2
   }
 
   /** Prevents all flushes that are not being written yet, because the changes in memory must not be stored. */
