@@ -3,8 +3,11 @@
  * entries a replica applies.
  */
 import { expect } from 'chai'
+import { Seams } from '../../sim/nodes/seams.js'
 import { Reader } from '../../src/base/codec.js'
+import { Host } from '../../src/engine/host.js'
 import { addresseeGroup } from '../../src/engine/raft-messenger.js'
+import { LogStore } from '../../src/engine/storage/log/log-store.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'
@@ -46,6 +49,27 @@ function sentTo(fixture: EngineFixture, node: string): Message[] {
 
 const run = (first: number, last: number, term: number) =>
   Array.from({ length: last - first + 1 }, (_, at) => putEntry(first + at, term, `k${first + at}`, `term ${term}`))
+
+/** Makes the engine's replica the leader of term 2. */
+async function elect(fixture: EngineFixture): Promise<void> {
+  fixture.append('a', 1, [0, 0], run(1, 1, 1), 1)
+  await until(() => fixture.status.durableIndex === 1)
+  fixture.receive({ type: 'timeout-now', from: 'a', to: 'b', term: 1 })
+  await until(() => fixture.status.term === 2 && fixture.status.role === 'candidate')
+  await until(() => sentTo(fixture, 'a').some(({ type }) => type === 'vote-request'))
+  const request = sentTo(fixture, 'a').find((message): message is VoteRequest => message.type === 'vote-request')!
+  fixture.receive({ type: 'vote-reply', from: 'a', to: 'b', term: 2, granted: true, sequence: request.sequence })
+  await until(() => fixture.status.role === 'leader')
+}
+
+/** Accepts the last append that a follower was sent. */
+function acknowledge(fixture: EngineFixture, from: string): void {
+  const request = sentTo(fixture, from).findLast((message) => message.type === 'append-request')!
+  const { term, session, sequence } = request
+  const matchIndex = request.previousIndex + request.entries.length
+  const result = { accepted: true, matchIndex, conflictTerm: 0, conflictIndex: 0 }
+  fixture.receive({ type: 'append-reply', from, to: 'b', term, session, sequence, ...result })
+}
 
 describe('Host', () => {
   it('hazard D1.6, D2.12: reopens the correct log after entries were truncated while waiting for the disk', () =>
@@ -130,14 +154,7 @@ describe('Host', () => {
 
   it('hazard D7.56: holds a write during a leadership transfer, then redirects it to the new leader', () =>
     withEngine(async (fixture) => {
-      fixture.append('a', 1, [0, 0], run(1, 1, 1), 1)
-      await until(() => fixture.status.durableIndex === 1)
-      fixture.receive({ type: 'timeout-now', from: 'a', to: 'b', term: 1 })
-      await until(() => fixture.status.term === 2 && fixture.status.role === 'candidate')
-      await until(() => sentTo(fixture, 'a').some(({ type }) => type === 'vote-request'))
-      const request = sentTo(fixture, 'a').find((message): message is VoteRequest => message.type === 'vote-request')!
-      fixture.receive({ type: 'vote-reply', from: 'a', to: 'b', term: 2, granted: true, sequence: request.sequence })
-      await until(() => fixture.status.role === 'leader')
+      await elect(fixture)
       const replica = fixture.engine.host.replica(1)!
       fixture.receive({ type: 'heartbeat-reply', from: 'c', to: 'b', term: 2, round: 0 })
       const outcome = replica.transfer('c')
@@ -150,6 +167,51 @@ describe('Host', () => {
       expect(answers).to.deep.equal([['not-leader', 'c']])
       // It had not been asked yet to take over: that it leads is its own doing.
       expect(await outcome).to.equal('lost')
+    }))
+
+  it('sends a new entry before it starts to write it, and starts no cycle for a reply after the commit', () =>
+    withEngine(async (fixture) => {
+      await elect(fixture)
+      await until(() => fixture.status.durableIndex === 2)
+      for (const follower of ['a', 'c']) acknowledge(fixture, follower)
+      await until(() => fixture.status.appliedIndex === 2)
+      const { host } = fixture.engine
+      const replica = host.replica(1)!
+      const seams = new Seams()
+      let wasSentFirst: boolean | undefined
+      let wakes = 0
+      try {
+        seams.replace(
+          LogStore,
+          'write',
+          (write) =>
+            function (...args) {
+              wasSentFirst ??= sentTo(fixture, 'a').some(
+                (sent) => sent.type === 'append-request' && sent.previousIndex === 2,
+              )
+              return write.apply(this, args)
+            },
+        )
+        seams.replace(
+          Host,
+          'wake',
+          (wake) =>
+            function (woken) {
+              wakes++
+              wake.call(this, woken)
+            },
+        )
+        replica.propose(putBatch(1, 'lone', 'put'), () => {})
+        await until(() => fixture.status.durableIndex === 3)
+        expect(wasSentFirst).to.equal(true)
+        acknowledge(fixture, 'a')
+        await until(() => storedValue(fixture, 'lone') === 'put')
+        wakes = 0
+        acknowledge(fixture, 'c')
+        expect(wakes).to.equal(0)
+      } finally {
+        seams.remove()
+      }
     }))
 
   it('responds to a node that is no longer in the map at its last source address', () =>
