@@ -204,7 +204,9 @@ describe('Host', () => {
         replica.propose(putBatch(1, 'lone', 'put'), () => {})
         await until(() => fixture.status.durableIndex === 3)
         expect(wasSentFirst).to.equal(true)
+        wakes = 0
         acknowledge(fixture, 'a')
+        expect(wakes).to.equal(1)
         await until(() => storedValue(fixture, 'lone') === 'put')
         wakes = 0
         acknowledge(fixture, 'c')
