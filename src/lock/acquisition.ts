@@ -5,7 +5,8 @@
  * Invariants:
  * 1. A queue entry is served after all entries with a lower revision, and after no others. Those entries can only leave
  *    the queue, so an entry that one read has shown to be gone stays gone.
- * 2. An acquisition that gives up removes its entry, even if the entry was still being written.
+ * 2. An acquisition that gives up removes its entry, even if the entry was still being written. Its caller does not
+ *    wait for that, but a later attempt in the same `Locks` object does, so that the entry cannot make it fail.
  * 3. When a session ends, its entries are deleted. An acquisition that still wants the lock joins the queue again, in a
  *    new session.
  * 4. A waiter of a semaphore takes a permit when the holders and the waiters ahead of it leave one free, in the same
@@ -40,6 +41,8 @@ export interface LockContext extends HandleContext {
   readonly runtime: Runtime
   readonly queues: SharedQueues
   readonly window: CallWindow
+  /** For each queue, resolves when the entries of the acquisitions that have given up are gone. It never rejects. */
+  readonly leaving: Map<string, Promise<unknown>>
   /** Returns the current session for this TTL, and starts one if necessary. */
   session(ttlMs: number): Session
   /** Tracks a background task until it ends, so that `close` can wait for it. The task must not reject. */
@@ -167,8 +170,17 @@ export class Acquisition {
       this.#context.emit('acquired', held)
       return held
     } finally {
-      if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.removeEntry(key)).catch(ignore))
+      if (held === null) this.#leave(pendingEntry.then(({ key }) => session.removeEntry(key)).catch(ignore))
     }
+  }
+
+  #leave(removal: Promise<unknown>): void {
+    const { leaving } = this.#context
+    const all = Promise.all([leaving.get(this.#rivalsPrefix), removal]).then(() => {
+      if (leaving.get(this.#rivalsPrefix) === all) leaving.delete(this.#rivalsPrefix)
+    })
+    leaving.set(this.#rivalsPrefix, all)
+    this.#context.trackTask(all)
   }
 
   #queuePrefix(kind: QueueKind): string {
@@ -275,6 +287,8 @@ export class Acquisition {
    */
   async #isTaken(interrupt: Interrupt): Promise<boolean> {
     const { mode, permits } = this.#request
+    const leaving = this.#context.leaving.get(this.#rivalsPrefix)
+    if (leaving !== undefined) await this.#send(() => leaving, interrupt)
     if (permits !== undefined) return this.#isFull(permits, interrupt)
     return blockerOf(mode, await this.#send(() => this.#queue.read(), interrupt)) !== undefined
   }

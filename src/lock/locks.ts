@@ -113,6 +113,7 @@ class KVLocks extends EventEmitter implements Locks {
       prefix,
       queues: new SharedQueues(kv, runtime),
       window: new CallWindow(runtime),
+      leaving: new Map(),
       emit: (event, ...data) => this.#emitLater(event, ...data),
       session: (sessionTtlMs) => this.#session(sessionTtlMs),
       trackTask: (task) => {

@@ -57,14 +57,15 @@ export type ReleaseResult =
 
 /**
  * A granted lock. A lock is a lease: a holder that stalls for longer than the TTL loses the lock, and finds out only
- * afterwards. Pass `token` to the resource that the lock protects, and have the resource reject any token lower than
- * the highest it has seen.
+ * afterwards. Pass an exclusive lock's `token` to the resource that the lock protects, and have the resource reject any
+ * token lower than the highest it has seen.
  */
 export interface LockHandle extends AsyncDisposable {
   /** The name of the lock. */
   readonly name: string
   /**
-   * The fencing token. It increases with every grant of this name and is never reused. It is the KV revision of the
+   * The fencing token. It is never reused, and is higher than that of every earlier holder that this one excludes.
+   * Among the readers of a shared lock, or the holders of a semaphore, it has no order. It is the KV revision of the
    * write that added the holder's entry to the queue.
    */
   readonly token: bigint

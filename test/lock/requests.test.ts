@@ -48,6 +48,20 @@ for (const [kind, withStore] of Object.entries(stores))
   describe(`the locks of ${kind}`, () => {
     const nothing = () => {}
 
+    it('grants a free lock or permit to `tryAcquire` right after waits that were aborted', () =>
+      withStore(async (kv) => {
+        await using locks = createLocks(kv)
+        for (const lock of [locks.lock('one'), locks.semaphore('some', 2)])
+          for (let round = 0; round < 10; round++) {
+            const controller = new AbortController()
+            const waits = [1, 2, 3].map(() => lock.acquire({ signal: controller.signal }))
+            controller.abort(new Error('Given up'))
+            expect((await Promise.allSettled(waits)).filter(({ status }) => status === 'fulfilled')).to.deep.equal([])
+            await using held = await lock.tryAcquire()
+            expect(held?.held, `${lock.name}, round ${round}`).to.equal(true)
+          }
+      }))
+
     it('need no read without contention', () =>
       withStore(async (kv) => {
         const lockEach = async (locks: Locks) => {
