@@ -176,9 +176,10 @@ export class Acquisition {
 
   #leave(removal: Promise<unknown>): void {
     const { leaving } = this.#context
-    const all = Promise.all([leaving.get(this.#rivalsPrefix), removal]).then(() => {
+    const forget = () => {
       if (leaving.get(this.#rivalsPrefix) === all) leaving.delete(this.#rivalsPrefix)
-    })
+    }
+    const all: Promise<void> = Promise.all([leaving.get(this.#rivalsPrefix), removal]).then(forget, forget)
     leaving.set(this.#rivalsPrefix, all)
     this.#context.trackTask(all)
   }
