@@ -14,6 +14,8 @@
 
 /** Must be a power of two. */
 const initialCapacity = 16
+/** A table of this size does not shrink. Callers that share their round trips would fill and empty it with each. */
+const keptCapacity = 1024
 /**
  * The multiplier that scatters consecutive ids (Knuth, vol. 3, 6.4). If they occupied adjacent slots, each deletion
  * would have to scan the whole run after it.
@@ -92,7 +94,7 @@ export class IdMap<Value extends {}> {
     ids[hole] = emptySlot
     values[hole] = undefined
     // Shrink after a burst, so that iterating over the values does not stay expensive.
-    if (this.#size * 8 < ids.length && ids.length > initialCapacity) this.#resize(ids.length / 2)
+    if (this.#size * 8 < ids.length && ids.length > keptCapacity) this.#resize(ids.length / 2)
     return value
   }
 

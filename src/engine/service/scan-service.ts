@@ -68,7 +68,7 @@ export class ScanService {
 
   /** Checks a request, and reduces its page to this node's limits. */
   limited(request: ScanRequest): ScanRequest {
-    this.#context.gate.checkShards(request.shards ?? [])
+    this.#context.gate.validateShards(request.shards ?? [])
     const { gte, lt, reverse, form, shards } = request
     const maxEntries = Math.min(request.maxEntries, this.#context.limits.maxPageEntries)
     const maxBytes = Math.min(request.maxBytes, maxReplyBytes)

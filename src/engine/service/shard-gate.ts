@@ -42,14 +42,19 @@ export class ShardGate {
     this.#ownership = ownership
   }
 
+  /** Validates the shards, and returns them as requests for `ownsAll`. */
   checkShards(shards: readonly number[]): { readonly shard: number }[] {
+    this.validateShards(shards)
+    return shards.map((shard) => ({ shard }))
+  }
+
+  validateShards(shards: readonly number[]): void {
     const count = this.#ownership.shards
     if (shards.length > count || shards.some((shard) => shard >= count))
       throw new CorruptionError(
         `The request names a shard that does not exist; the store has ${count} shards`,
         'MALFORMED',
       )
-    return shards.map((shard) => ({ shard }))
   }
 
   /**
