@@ -14,7 +14,10 @@
 
 /** Must be a power of two. */
 const initialCapacity = 16
-/** A table of this size does not shrink. Callers that share their round trips would fill and empty it with each. */
+/**
+ * A table does not shrink below this size. Concurrent calls that share a request begin and end together, so a smaller
+ * table would grow and shrink again for every request.
+ */
 const keptCapacity = 1024
 /**
  * The multiplier that scatters consecutive ids (Knuth, vol. 3, 6.4). If they occupied adjacent slots, each deletion

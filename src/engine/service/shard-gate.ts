@@ -48,6 +48,7 @@ export class ShardGate {
     return shards.map((shard) => ({ shard }))
   }
 
+  /** Throws CorruptionError `MALFORMED` if a request names a shard that the store does not have. */
   validateShards(shards: readonly number[]): void {
     const count = this.#ownership.shards
     if (shards.length > count || shards.some((shard) => shard >= count))
