@@ -158,7 +158,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'kv/transaction.ts',
       'view/view.ts',
     ],
-    packages: ['node:'],
+    packages: ['node:', 'croner'],
   },
   plugins: {
     sources: [
