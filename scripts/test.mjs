@@ -149,9 +149,11 @@ function select({ flags, named }, all) {
  */
 function commandOf(file) {
   const mocha = require.resolve('mocha/bin/mocha.js')
-  if (!isSimulated(file)) return [mocha]
+  // Many tests make queue jobs fail. Listeners still receive these warnings.
+  const flags = ['--disable-warning=QUORATE_QUEUE_JOB']
+  if (!isSimulated(file)) return [...flags, mocha]
   // Simulations create short-lived objects at a high rate, and no core is free to collect them in parallel.
-  const flags = ['--max-semi-space-size=64', '--single-threaded-gc']
+  flags.push('--max-semi-space-size=64', '--single-threaded-gc')
   // Each run of the node simulator replaces methods, which discards all compiled code that has inlined them.
   if (file.startsWith('test/sim/nodes/')) flags.push('--no-turbo-inlining')
   // A simulation has its own limits in simulated time. Real time only shows how busy the machine is.

@@ -26,6 +26,9 @@ export type NoticeCode =
   | 'REMOVAL_UNFINISHED'
   | 'THREAD_UNAVAILABLE'
   | 'EVENTS_DROPPED'
+  | 'QUEUE_ATTEMPT_FAILED'
+  | 'QUEUE_DEAD_LETTER'
+  | 'QUEUE_LINES_SUPPRESSED'
 
 /** The fields of a line of a node's log. */
 export interface NoticeFields {
@@ -37,6 +40,14 @@ export interface NoticeFields {
   readonly peer?: string
   /** The code of the error that the line reports, such as `STORAGE_FAILED`. */
   readonly errorCode?: string
+  /** The name of the queue that the line is about. */
+  readonly queue?: string
+  /** The id of the queue job that has failed. */
+  readonly job?: string
+  /** The number of the attempt that has failed, starting at 1. */
+  readonly attempt?: number
+  /** How many lines were left out to limit the rate. */
+  readonly suppressed?: number
 }
 
 /** Passes a line to the node's logger and status. */

@@ -1,6 +1,7 @@
 /**
  * StoreWork lists the application's work that runs on one store: the functions of locks, and queue workers.
- * Those layers know only the store's `kv`, so this is how a shutdown finds them. It also limits the pending calls.
+ * Those layers know only the store's `kv`, so this is how a shutdown finds them. It also limits the pending calls,
+ * and gives those layers the store's log and name.
  *
  * Invariants:
  * 1. An entry stays until its outcome is stored, that is, until its lock is released or its jobs are settled.
@@ -9,7 +10,10 @@
  */
 import { getHeapStatistics } from 'node:v8'
 import { OverloadedError } from './errors.js'
+import { hostName } from './host-name.js'
+import type { ReportNotice } from './notice-fields.js'
 import { sharedAcrossReloads } from './package-files.js'
+import { type Runtime, systemRuntime } from './runtime.js'
 import { sharedController } from './signals.js'
 import { Waiters } from './waiting.js'
 
@@ -84,6 +88,21 @@ export class CallLimit {
   }
 }
 
+/** The code of the process warnings that report failed queue jobs on a store without a logger. */
+export const jobWarningCode = 'QUORATE_QUEUE_JOB'
+
+/** Reports a failed queue job on a store without a logger. */
+export function warnOfJob(line: string): void {
+  process.emitWarning(line, { code: jobWarningCode })
+}
+
+const hostAndPid = `${hostName}, pid ${process.pid}`
+
+/** Names this process for an operator. A simulation must replay by its seed, so there the name is only `storeName`. */
+export function processNameOf(storeName: string, runtime: Runtime): string {
+  return runtime === systemRuntime ? `${storeName} on ${hostAndPid}` : storeName
+}
+
 export class StoreWork {
   readonly limits = {
     /** Transactions, lock acquisitions, and changes of queue jobs. */
@@ -108,6 +127,10 @@ export class StoreWork {
   requestTimeoutMs = 10_000
   /** The store's limits, for the layers that convert a batch. An application's wrapper of a store reveals none. */
   batchLimits: { readonly maxBatchOperations: number; readonly maxBatchBytes: number } | undefined
+  /** Lets an operator find this process. An application's wrapper of a store does not reveal the node's id. */
+  processName = hostAndPid
+  /** Logs a line about queue jobs, whose text must be printable. It never throws. */
+  report: ReportNotice = (_level, text) => warnOfJob(`quorate: ${text}`)
 }
 
 const works = sharedAcrossReloads('works', new WeakMap<object, StoreWork>())

@@ -31,7 +31,7 @@ import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
-import { Notices, publishTo } from '../status/notices.js'
+import { identifyStore, Notices, publishTo } from '../status/notices.js'
 import type { LocalStatus } from '../status/store-status.js'
 import { archivedLocalStore } from './archiving.js'
 import type { FacadeParts } from './facade.js'
@@ -132,6 +132,7 @@ export function assembleLocal(
     // No request can be lost, so none is ever repeated.
     const settings = { ...options, attemptTimeoutMs: Number.POSITIVE_INFINITY }
     const client = createKvClient(settings, { runtime, router, channel })
+    identifyStore(client, nodeId, runtime, options.logger)
     clients.push(client)
     return client
   }

@@ -17,7 +17,7 @@ import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterContext } from '../shard/router.js'
 import { statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
-import { publishTo } from '../status/notices.js'
+import { identifyStore, publishTo } from '../status/notices.js'
 import { encryptionOf } from './archiving.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
@@ -41,6 +41,7 @@ export interface NodeBase extends ClusterContext {
 export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataOptions, 'archive'>): Node {
   const { nodeId, runtime, router, messenger, client, closers } = base
   const { location, ...tasks } = base.tasks
+  identifyStore(client, nodeId, runtime, options.logger)
   const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => closeLocks(locks, client))
   const peers = () => router.currentNodes()

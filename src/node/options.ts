@@ -62,8 +62,9 @@ export interface CommonOptions extends OpeningOptions {
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
   /**
    * Receives one line for each event that an operator may want to see: leader changes, lost and restored connections,
-   * refusals and failures. `console` works, and pino and winston also get fields. Default: no logging. The same events
-   * are published as `DiagnosticsMessage` on the `quorate` channel of `node:diagnostics_channel`.
+   * refusals and failures. `console` works, and pino and winston also get fields. Default: no logging, except that
+   * failed queue jobs cause process warnings. The same events are published as `DiagnosticsMessage` on the `quorate`
+   * channel of `node:diagnostics_channel`.
    */
   readonly logger?: Logger | undefined
   /**
@@ -279,7 +280,10 @@ export interface LocalOptions extends DataOptions, OpeningOptions {
    * `oldVersionBytes` (default: 128 MiB) and `sessionTtlMs`. The others concern Raft, and cause a process warning.
    */
   readonly tuning?: PartialOptions<EngineTuning> | undefined
-  /** Receives a line about each failure, each change of disk space, and the archive. Default: no logging. */
+  /**
+   * Receives a line about each failure, each change of disk space, and the archive. Default: no logging, except that
+   * failed queue jobs cause process warnings.
+   */
   readonly logger?: Logger | undefined
   /** Options for `store.locks`, such as the lease duration and the key prefix. */
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined

@@ -3,7 +3,7 @@
  * `node:diagnostics_channel`, and the latest warnings and errors appear in the node's status.
  *
  * Invariants:
- * 1. Nothing is printed unless there is a logger or a subscriber.
+ * 1. Nothing but the failure of a queue job is printed unless there is a logger or a subscriber.
  * 2. An exception from a logger or a subscriber never stops the node.
  */
 
@@ -13,6 +13,7 @@ import { messageOf } from '../base/errors.js'
 import { failureFields, type NoticeFields, type ReportNotice } from '../base/notice-fields.js'
 import { oneLine } from '../base/printable.js'
 import type { Runtime } from '../base/runtime.js'
+import { processNameOf, warnOfJob, workOf } from '../base/store-work.js'
 import type { Refusal } from '../transport/rpc/messenger.js'
 
 /**
@@ -64,6 +65,20 @@ export function publishTo(logger: Logger | undefined): NoticeSink {
       // A logger that throws or rejects loses this line, and nothing else is affected.
     }
   }
+}
+
+const jobWarnings: Logger = { info: warnOfJob, warn: warnOfJob, error: warnOfJob }
+
+/**
+ * Gives the queue workers on `kv` the node's name and logger. Their lines stay out of the node's status, where they
+ * would displace the node's own troubles, and reveal the ids and errors of jobs.
+ */
+export function identifyStore(kv: object, nodeId: string, runtime: Runtime, logger: Logger | undefined): void {
+  const work = workOf(kv)
+  const publish = publishTo(logger || jobWarnings)
+  work.processName = processNameOf(nodeId, runtime)
+  work.report = (level, text, fields) =>
+    detached(() => publish({ level, text, atMs: runtime.wallClockMs(), ...fields, nodeId }))
 }
 
 /** Loggers disagree about the position of a second argument, and some have a `child` that takes a name. */

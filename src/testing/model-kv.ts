@@ -21,7 +21,7 @@ import { checkOptions, checkSurplus, checkTimeout, takeOptions, withDefaults } f
 import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
+import { processNameOf, workOf } from '../base/store-work.js'
 import { copyBytes } from '../kv/calls/copies.js'
 import { checkSignal, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
 import { getOrPut, keysOf, stepOptions, update, valuesOf } from '../kv/calls/kv-conveniences.js'
@@ -220,6 +220,7 @@ export class ModelKV implements Store {
     }
     workOf(this).requestTimeoutMs = this.#options.requestTimeoutMs
     workOf(this).batchLimits = this.#options
+    workOf(this).processName = processNameOf('memory', options.runtime)
     this.#turns = modelTurns(this.#options.runtime)
     this.#updates = new UpdateOrder({ kv: this, turns: this.#turns })
     this.#touches = new UpdateOrder({ kv: this, turns: modelTurns(this.#options.runtime) })
