@@ -104,6 +104,7 @@ export class ScheduleRecords {
     throw new CorruptionError(
       `${this.describe(this.idOf(entry))} is unreadable: replace it with \`schedule\`, or remove it with \`unschedule\``,
       'MALFORMED',
+      { key: entry.key },
     )
   }
 

@@ -10,7 +10,7 @@
  */
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
-import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, OverloadedError, RefusedError } from '../../base/errors.js'
 import { backoff } from '../../base/retry.js'
 import { formatDateMs, type Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
@@ -22,7 +22,7 @@ import { nextStart, readPage } from '../pages.js'
 import type { QueueRecords } from '../records.js'
 import { type CalendarOf, loadCalendars } from './calendar.js'
 import { type Marker, type Retries, ScheduleRecords } from './schedule-records.js'
-import { maxSkewMs, stepOf, type Timer } from './timer.js'
+import { delayedAt, maxSkewMs, stepOf, type Timer } from './timer.js'
 
 export interface ScheduledJob {
   readonly data: unknown
@@ -225,8 +225,14 @@ export class Scheduler {
     try {
       const calendarOf = await loadCalendars()
       let timer: Timer | undefined
+      const step = (isFull: boolean) =>
+        records.kv.transaction((tx) => this.#step(tx, calendarOf, marker, isFull), { signal })
       for (let steps = 0; steps < maxStepsInTurn; steps++) {
-        timer = await records.kv.transaction((tx) => this.#step(tx, calendarOf, marker), { signal })
+        timer = await step(false).catch(async (error) => {
+          // A refused job fails its transaction, so it takes another one to record the delay.
+          if (error instanceof OverloadedError) await step(true)
+          throw error
+        })
         if (timer === undefined || timer.nextMs > runtime.wallClockMs()) break
       }
       if (timer === undefined) return
@@ -242,7 +248,12 @@ export class Scheduler {
   }
 
   /** Moves a timer by one step if it needs that. Resolves to the timer, or to undefined if the schedule is gone. */
-  async #step(tx: Transaction, calendarOf: CalendarOf, { key, id }: Marker): Promise<Timer | undefined> {
+  async #step(
+    tx: Transaction,
+    calendarOf: CalendarOf,
+    { key, id }: Marker,
+    isFull: boolean,
+  ): Promise<Timer | undefined> {
     const { runtime, add } = this.#options
     const schedules = this.#schedules
     const entry = await tx.get(schedules.keyOf(id))
@@ -252,10 +263,12 @@ export class Scheduler {
     if (!isCurrent && (await tx.get(key)) !== undefined) tx.delete(key)
     if (record === undefined) return undefined
     const { data, group, missed, retries } = record
-    const step = stepOf(calendarOf, record.timer, missed, Math.floor(runtime.wallClockMs()))
-    if (step === undefined) return record.timer
-    const { timer, atMs } = step
-    if (atMs !== undefined) await add({ data, group, occurrence: { schedule: id, atMs }, retries }, tx)
+    const nowMs = Math.floor(runtime.wallClockMs())
+    const step = stepOf(calendarOf, record.timer, missed, nowMs)
+    if (step === undefined || (isFull && record.timer.isDelayed)) return record.timer
+    const { atMs } = step
+    const timer = isFull && atMs !== undefined ? delayedAt(record.timer, atMs, nowMs) : step.timer
+    if (!isFull && atMs !== undefined) await add({ data, group, occurrence: { schedule: id, atMs }, retries }, tx)
     schedules.write(tx, id, record, { ...record, timer })
     return timer
   }
@@ -287,6 +300,6 @@ export class Scheduler {
       `${this.#schedules.describe(id)} adds no job before ${next}, because a clock that showed ${theirs} has ` +
       `moved it. This process's clock shows ${ours}. Correct the wrong clock. If that was the other one, call ` +
       '`unschedule` and then `schedule` for each schedule whose `nextMs` is too late'
-    onError(new QuorateError('WRONG_CLOCK', message, false))
+    onError(new RefusedError('WRONG_CLOCK', message))
   }
 }

@@ -17,8 +17,12 @@ export interface Timer extends Timing {
   readonly lastMs?: number | undefined
   /** The wall clock of the process that has last moved the timer. */
   readonly clockMs: number
-  /** The wall clock of the process that has set the timing. The first job removes it. */
+  /** When the timing was set. The first job removes it. */
   readonly setMs?: number | undefined
+  /** Whether no worker has moved the timer since the timing was set. */
+  readonly isNew?: boolean | undefined
+  /** Whether a full queue has refused a job. Until the timer has caught up, no occurrence counts as missed. */
+  readonly isDelayed?: boolean | undefined
   /** Earlier timings that still have occurrences without a job, oldest first. */
   readonly former?: readonly (Timing & { readonly untilMs: number })[] | undefined
 }
@@ -37,15 +41,18 @@ export const maxSkewMs = 300_000
 /** Returns the timer of a schedule after `timing` has been set. An unchanged timing keeps the timer. */
 export function withTiming(calendarOf: CalendarOf, old: Timer | undefined, timing: Timing, nowMs: number): Timer {
   if (old?.cron === timing.cron && old.timezone === timing.timezone) return old
-  const former = old && [...(old.former ?? []), { cron: old.cron, timezone: old.timezone, untilMs: nowMs }]
-  const timer = { nextMs: Number.POSITIVE_INFINITY, ...old, ...timing, former, clockMs: nowMs, setMs: nowMs }
-  return startedAt(calendarOf, timer, nowMs)
+  // A caller whose clock is behind must not uncover occurrences in the past.
+  const setMs = Math.max(nowMs, old?.clockMs ?? nowMs)
+  const former = old && [...(old.former ?? []), { cron: old.cron, timezone: old.timezone, untilMs: setMs }]
+  const timer = { nextMs: Number.POSITIVE_INFINITY, ...old, ...timing, former, clockMs: setMs, setMs, isNew: true }
+  return startedAt(calendarOf, timer, setMs)
 }
 
 /** Lets the current timing take over from the former ones. */
 function startedAt(calendarOf: CalendarOf, timer: Timer, nowMs: number): Timer {
   const startMs = Math.max(nowMs, timer.lastMs ?? nowMs)
-  if (timer.nextMs > startMs) return { ...timer, nextMs: calendarOf(timer)(startMs), former: undefined }
+  if (timer.nextMs > startMs)
+    return { ...timer, nextMs: calendarOf(timer)(startMs), former: undefined, isDelayed: undefined }
   return { ...timer, former: timer.former?.map((each) => ({ ...each, untilMs: Math.min(each.untilMs, startMs) })) }
 }
 
@@ -56,29 +63,33 @@ export function stepOf(
   missed: ScheduleInfo['missed'],
   nowMs: number,
 ): Step | undefined {
-  const { nextMs, clockMs, setMs } = timer
-  if (clockMs === setMs && setMs > nowMs + maxSkewMs)
-    return { timer: { ...startedAt(calendarOf, timer, nowMs), clockMs: nowMs } }
+  const { nextMs, clockMs, setMs, isNew } = timer
+  const moved = movedBy(timer, nowMs)
+  if (isNew && clockMs > nowMs + maxSkewMs) return { timer: startedAt(calendarOf, moved, nowMs) }
   if (nextMs > nowMs) return undefined
   const next = calendarWithFormer(calendarOf, timer)
   const movedPast = (timeMs: number): Timer => {
     const nextMs = next(timeMs)
     const former = timer.former?.filter(({ untilMs }) => untilMs >= nextMs)
-    // A clock that equals `setMs` would allow the timer to go back again.
-    return {
-      ...timer,
-      nextMs,
-      former: former?.length ? former : undefined,
-      clockMs: nowMs === setMs ? nowMs + 1 : nowMs,
-    }
+    const isDelayed = (timer.isDelayed && nextMs <= nowMs) || undefined
+    return { ...moved, nextMs, former: former?.length ? former : undefined, isDelayed }
   }
   const jobAt = (atMs: number): Step => ({ timer: { ...movedPast(atMs), lastMs: atMs, setMs: undefined }, atMs })
-  if (nowMs - nextMs <= graceMs) return jobAt(nextMs)
+  if (nowMs - nextMs <= graceMs || timer.isDelayed) return jobAt(nextMs)
   const hasGoneBack = setMs !== undefined && nextMs <= setMs && timer.former === undefined
   if (hasGoneBack) return { timer: movedPast(Math.min(setMs, nowMs)) }
   if (missed === 'all') return jobAt(nextMs)
   const latestMs = latestOccurrence(next, nextMs, nowMs)
   return missed === 'latest' || nowMs - latestMs <= graceMs ? jobAt(latestMs) : { timer: movedPast(latestMs) }
+}
+
+/** Returns the timer after a full queue has refused the job of an occurrence. */
+export function delayedAt(timer: Timer, atMs: number, nowMs: number): Timer {
+  return { ...movedBy(timer, nowMs), nextMs: atMs, isDelayed: true }
+}
+
+function movedBy(timer: Timer, clockMs: number): Timer {
+  return { ...timer, clockMs, isNew: undefined }
 }
 
 function calendarWithFormer(calendarOf: CalendarOf, timer: Timer): Calendar {

@@ -15,9 +15,9 @@ export interface ScheduleOptions<Data = unknown> extends WaitOptions {
   /** The job group of each job. By default, the jobs of a group do not overlap. Default: none. */
   readonly group?: string | undefined
   /**
-   * What happens when an occurrence has had no job for more than a minute, because no worker was running or the queue
-   * was full. `all` adds a job for each occurrence that is due, oldest first. `latest` adds one for the most recent of
-   * them. `skip` does so only if that one is at most a minute old. Default: `latest`.
+   * What happens when no worker has handled an occurrence within a minute. `all` adds a job for each occurrence that is
+   * due, oldest first. `latest` adds one for the most recent of them. `skip` does so only if that one is at most a
+   * minute old. Default: `latest`.
    */
   readonly missed?: 'latest' | 'all' | 'skip' | undefined
 }
