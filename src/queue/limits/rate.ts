@@ -61,7 +61,8 @@ export async function planStarts(
   const count = Math.min(wanted, Math.floor((slackMs - debtMs) / intervalMs) + 1)
   debtMs += count * intervalMs
   const then: BatchOperation[] = []
-  if (clockMs < debtMs) {
+  // A clock that runs far too long is left from a lower rate.
+  if (clockMs < debtMs || clockMs > debtMs + 2 * clockReserveMs) {
     clockMs = Math.ceil(debtMs) + clockReserveMs
     then.push({ put: clockKey, value: '', ttlMs: clockMs })
   }
