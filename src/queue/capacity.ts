@@ -108,8 +108,7 @@ export class Capacity {
     this.#counting.add(partition.id)
     try {
       const [{ kv, prefix }, { counters }] = [this.#records, kinds[this.#kind]]
-      // Due times are rounded up, so a job that was just added must not pass for a delayed one.
-      const options = { prefix, counters, wallClockMs: Math.ceil(this.#runtime.wallClockMs()), limit: this.#maxJobs }
+      const options = { prefix, counters, wallClockMs: this.#runtime.wallClockMs(), limit: this.#maxJobs }
       const [tally] = await tallyQueues(kv, [partition], options)
       let count = 0
       for (const counter of counters) count += tally?.[counter] ?? 0

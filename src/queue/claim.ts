@@ -7,25 +7,29 @@
  * 2. The worker relies on less time than the store grants: it counts from before it sent the request, and subtracts one
  *    tenth for clock drift. The signal therefore aborts before another worker can start the job.
  * 3. Each claim expires by itself, so a group that is unavailable affects no job in another group.
+ * 4. A handler's transaction that completes the job is such a later write, so its effects happen at most once.
  */
 import { inBackground } from '../base/background.js'
-import {
-  ClosedError,
-  ConditionFailedError,
-  InvalidArgumentError,
-  LeaseLostError,
-  NoSpaceError,
-} from '../base/errors.js'
+import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
 import { HeldTime, selfCheckingSignal } from '../base/held-time.js'
+import { waitShape, work } from '../base/options/option-kinds.js'
+import { checkArgument, checkFinished, checkOptions } from '../base/options/options.js'
 import { isTransient, retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
+import { workOf } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
-import type { Fence, KeyValue } from '../kv/kv.js'
+import type { BatchOperation, Fence, KeyValue, WaitOptions } from '../kv/kv.js'
+import type { TransactionFunction } from '../kv/transaction.js'
+import { conditionOf } from './access.js'
+import { holdOf } from './edits.js'
 import { describeJob, jobError } from './errors.js'
+import type { GroupStarts, TooEarly } from './groups/group-starts.js'
+import { groupOf, publicIdOf } from './ids.js'
 import type { Settings } from './options.js'
-import { type Outcome, type Outcomes, writesOf } from './outcomes.js'
-import { type JobKey, type JobRecord, publicIdOf, type QueueRecords } from './records.js'
+import { type OutcomeWrite, type OutcomeWriter, unclaimedAs } from './outcome-writer.js'
+import { isFinal, type Outcome, type Outcomes, writesOf } from './outcomes.js'
+import { formatStart, type JobKey, type JobRecord, type QueueRecords } from './records.js'
 import type { Rivals } from './rivals.js'
 import type { Candidate } from './search.js'
 import type { WriteBatcher } from './write-batcher.js'
@@ -39,60 +43,52 @@ export interface ClaimContext {
   readonly closing: AbortSignal
   readonly rivals: Rivals
   readonly batcher: WriteBatcher
+  readonly groupStarts: GroupStarts
+  readonly outcomeWriter: OutcomeWriter
   /** Reports an error to the application. */
   readonly report: (error: unknown) => void
 }
 
 export const retryDelayMs = 200
+export const releaseTimeoutMs = 2000
 const heldFraction = 0.9
 const renewalsPerLease = 3
 
-const isUnclaimed = (records: QueueRecords, { key, id, revision }: Candidate) => [
-  { key, revision },
-  { key: records.claimPrefix + id, absent: true },
-]
-
-/** Writes an outcome for a job without running it, unless another worker is faster. */
-export async function settleJob(
+/** Resolves to null if another worker was faster. */
+export async function claimJob(
   context: ClaimContext,
   job: Candidate,
-  [first, ...smaller]: Outcome,
-  refusal?: unknown,
-): Promise<void> {
-  const { records, closing: signal } = context
-  try {
-    await records.kv.txn({ if: isUnclaimed(records, job), then: writesOf(first, refusal) }, { signal })
-  } catch (error) {
-    const isTooLarge = error instanceof InvalidArgumentError || error instanceof NoSpaceError
-    if (!isTooLarge || smaller.length === 0) throw error
-    await settleJob(context, job, smaller, error)
+  previous: JobRecord,
+): Promise<Claim | TooEarly | null> {
+  const { records, runtime, settings, rivals, batcher, groupStarts, closing: signal } = context
+  const claimKey = records.claimKey(job.id)
+  const record: JobRecord = { ...previous, attempts: previous.attempts + 1, isThrottled: undefined }
+  const start = formatStart({ startedMs: Math.floor(runtime.wallClockMs()), worker: workOf(records.kv).processName })
+  const value = Buffer.from(rivals.newNonce() + start)
+  const write = {
+    if: unclaimedAs(records, job).map(conditionOf),
+    then: [records.put(job.key, record), { put: claimKey, value, ttlMs: settings.leaseMs }],
+    else: [{ get: claimKey }],
   }
-}
-
-/** Resolves to null if another worker was faster. */
-export async function claimJob(context: ClaimContext, job: Candidate, previous: JobRecord): Promise<Claim | null> {
-  const { records, runtime, settings, rivals, batcher, closing: signal } = context
-  const claimKey = records.claimPrefix + job.id
-  const record = { ...previous, attempts: previous.attempts + 1 }
-  const nonce = rivals.newNonce()
-  const then = [records.put(job.key, record), { put: claimKey, value: nonce, ttlMs: settings.leaseMs }]
   const since = new HeldTime(runtime)
   // Closing stops the retries but not a request in flight, or its job would stay claimed and then count as interrupted.
-  const { succeeded, revision, results } = await retry(
-    { runtime, idempotent: true, delayMs: retryDelayMs, signal },
-    () => batcher.write(job.id, { if: isUnclaimed(records, job), then, else: [{ get: claimKey }] }),
+  const response = await retry({ runtime, idempotent: true, delayMs: retryDelayMs, signal }, () =>
+    job.kind === 'placed' ? groupStarts.claim(job, previous, write) : batcher.write(job.id, write),
   )
-  if (succeeded) return new Claim(context, job, record, revision, since)
+  if ('waitMs' in response) return response
+  const { succeeded, revision, results } = response
+  if (succeeded) return new Claim(context, job, record, revision, since, start)
   const found = results[0] as KeyValue | undefined
   if (found === undefined) return null
   rivals.onClaimSeen(found.value)
   // An earlier request may have succeeded without its response arriving.
-  return nonce.equals(found.value) ? new Claim(context, job, record, found.revision, since) : null
+  return value.equals(found.value) ? new Claim(context, job, record, found.revision, since, start) : null
 }
 
 export class Claim {
   readonly guard: Fence
   readonly #context: ClaimContext
+  readonly #start: string
   /** Created on first use, because a signal costs more than the rest of a claim. */
   #controller: AbortController | undefined
   #abort: { readonly reason: unknown } | undefined
@@ -103,6 +99,11 @@ export class Claim {
   /** Whether the last renewal is in flight, or has found the store unavailable. */
   #isRenewalPending = false
   #isCutOff = false
+  /** The handler's latest call of `complete`. */
+  #completion: Promise<unknown> | undefined
+  #completionState: 'none' | 'pending' | 'committed' = 'none'
+  /** Whether this attempt is known to have ended the job, or to have returned it to the queue. */
+  #isRecorded = false
 
   constructor(
     context: ClaimContext,
@@ -110,7 +111,9 @@ export class Claim {
     readonly record: JobRecord,
     revision: number,
     since: HeldTime,
+    start: string,
   ) {
+    this.#start = start
     this.#context = context
     this.guard = { key: job.key, revision }
     this.#since = since
@@ -192,8 +195,10 @@ export class Claim {
     const since = new HeldTime(runtime)
     const options = { fence: this.guard, ttlMs: settings.leaseMs, timeoutMs: Math.max(1, this.#remainingMs) }
     try {
-      await records.kv.put(records.claimPrefix + this.job.id, '', options)
+      await records.kv.put(records.claimKey(this.job.id), this.#start, options)
     } catch (error) {
+      // The handler's own commit may be what has changed the job.
+      if (error instanceof ConditionFailedError) await this.#completion?.catch(() => {})
       if (!this.#isRenewing || this.isAborted) return
       // The claim is still valid, so no other worker can have changed the job.
       if (error instanceof ConditionFailedError) return this.cancel()
@@ -205,27 +210,81 @@ export class Claim {
     this.#renewLater(settings.leaseMs / renewalsPerLease - since.elapsedMs)
   }
 
+  /** Implements `JobScope.complete`. */
+  complete<Result>(run: TransactionFunction<Result>, options: WaitOptions | undefined): Promise<Result> {
+    if (this.#completionState !== 'none') return Promise.reject(repeatedCompletion(this.description))
+    const completion = this.#commit(run, options)
+    // The worker awaits it after the handler, which need not.
+    completion.catch(() => {})
+    this.#completion = completion
+    return completion
+  }
+
+  /** Settles like the handler's latest call of `complete`, if there is one. */
+  get completion(): Promise<unknown> | undefined {
+    return this.#completion
+  }
+
+  /** Whether the handler's own transaction has ended the job. */
+  get isCompleted(): boolean {
+    return this.#completionState === 'committed'
+  }
+
+  async #commit<Result>(run: TransactionFunction<Result>, options: WaitOptions | undefined): Promise<Result> {
+    const { records, outcomes, outcomeWriter } = this.#context
+    checkArgument('run', run, work)
+    const { signal, timeoutMs } = checkOptions(waitShape, options)
+    this.#completionState = 'pending'
+    try {
+      const { result, isRecorded } = await records.kv.transaction(
+        async (tx) => {
+          const result = checkFinished(await run(tx), 'The function of `complete`')
+          const outcome = outcomes.completed(this.job, this.record, result)
+          // This writes nothing if the function has cancelled or replaced the job itself.
+          const write = this.#writeOf(writesOf(outcome.alternatives[0], undefined), true)
+          return { result, isRecorded: await outcomeWriter.writeWithin(tx, write) }
+        },
+        { fence: this.guard, signal, timeoutMs },
+      )
+      this.#completionState = 'committed'
+      this.#isRecorded = isRecorded
+      this.#stopRenewing()
+      return result
+    } catch (error) {
+      this.#completionState = 'none'
+      throw error
+    }
+  }
+
+  #writeOf(writes: readonly BatchOperation[], isFinal: boolean): OutcomeWrite {
+    const { job, record, guard } = this
+    const then = [...writes, { delete: this.#context.records.claimKey(job.id) }]
+    return { job, record, expected: [{ key: job.key, revision: guard.revision }], then, isFinal }
+  }
+
   /**
-   * Writes the outcome and deletes the claim. An empty outcome leaves the job interrupted, and so does one that the store
-   * refuses. The write is repeated until the store responds, or until the claim has expired and the worker is closing.
-   * Resolves to whether the outcome is known to be recorded.
+   * Writes the outcome and deletes the claim. An outcome without writes leaves the job interrupted, and so does one that
+   * the store refuses. The write is repeated until the store responds, or until the claim has expired and the worker is
+   * closing. Resolves to whether the outcome is known to be recorded.
    */
-  async finish(outcome: Outcome): Promise<boolean> {
-    const { records, runtime, batcher, closing, report } = this.#context
+  async finish(outcome: Outcome, isHandlerRunning: boolean): Promise<boolean> {
+    const { records, runtime, settings, outcomeWriter, closing, report } = this.#context
+    const { alternatives } = outcome
     this.#stopRenewing()
+    if (this.isCompleted) return true
+    const hold = isHandlerRunning ? holdOf(records, this.job.id, this.guard.revision, settings.leaseMs) : []
     let isInDoubt = false
     let refusal: unknown
-    for (let index = 0, isRetry = false; index <= outcome.length; isRetry = true) {
-      const write = {
-        if: [this.guard],
-        then: [...writesOf(outcome[index], refusal), { delete: records.claimPrefix + this.job.id }],
-      }
+    for (let index = 0, isRetry = false; index <= alternatives.length; isRetry = true) {
+      const hasWrites = index < alternatives.length
+      const write = this.#writeOf([...writesOf(alternatives[index], refusal), ...hold], hasWrites && isFinal(outcome))
       try {
         // A batch may have waited for another job, whose key a transaction has locked.
-        const { succeeded } = await (isRetry ? records.kv.txn(write) : batcher.write(this.job.id, write))
+        const succeeded = await outcomeWriter.write(write, !isRetry)
         // The job was cancelled or has another worker, or an earlier request succeeded without its response arriving.
         if (!succeeded && this.#remainingMs <= 0 && !isInDoubt) this.#loseUnlessAborted()
-        return succeeded && index < outcome.length
+        this.#isRecorded ||= succeeded && hasWrites
+        return this.#isRecorded
       } catch (error) {
         if (error instanceof ClosedError) break
         if (!isTransient(error, { idempotent: true })) {
@@ -247,4 +306,23 @@ export class Claim {
   #loseUnlessAborted(): void {
     if (this.#abort === undefined) this.#lose()
   }
+
+  /** Whether the job's group may be waiting for the handler of this attempt to end. */
+  get mayHoldGroup(): boolean {
+    return this.job.kind === 'placed' && (this.#abort !== undefined || !this.#isRecorded)
+  }
+
+  /** Lets the job's group go on, once the handler has ended. If this fails, the hold expires. */
+  async releaseGroup(): Promise<void> {
+    const { records, settings } = this.#context
+    const key = records.groupKey('stopping', groupOf(this.job.id)!)
+    const request = { if: [{ key, value: records.json.encode(this.guard.revision) }], then: [{ delete: key }] }
+    await records.kv.txn(request, { timeoutMs: Math.min(settings.leaseMs, releaseTimeoutMs) }).catch(() => {})
+  }
+}
+
+function repeatedCompletion(description: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${description} can be completed only once: make all writes in one call of \`complete\``,
+  )
 }

@@ -1,5 +1,6 @@
 /**
- * Changes a job by its id, by itself or as part of a caller's transaction.
+ * Changes a job by its id, by itself or as part of a caller's transaction. For a job group, the same holds with the group
+ * in the place of the job (groups/group-writer.ts).
  *
  * Invariants:
  * 1. The writes of an edit take effect only if every key that it has read is unchanged. Otherwise it runs again.
@@ -14,21 +15,28 @@ import { checkTimeout } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
-import type { BatchOperation, Compare, WaitOptions } from '../kv/kv.js'
+import type { BatchOperation, FenceOptions, WaitOptions } from '../kv/kv.js'
 import { Turns } from '../kv/order/turns.js'
 import type { Transaction } from '../kv/transaction.js'
-import { describeJob } from './errors.js'
-import type { Location, Queued, Read } from './inspection.js'
+import { type Access, accessThrough, ConditionalAccess } from './access.js'
+import type { Due } from './due.js'
+import { describeGroup, describeJob } from './errors.js'
+import { groupOf, publicIdOf } from './ids.js'
+import type { Location, Queued } from './inspection.js'
 import { decodeUnclaimed } from './outcomes.js'
-import { publicIdOf, type QueueRecords } from './records.js'
+import type { JobRecord, QueueRecords } from './records.js'
 import type { ChangeJobOptions } from './types.js'
 
 /** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
-export type Edit = (read: Read) => Promise<readonly BatchOperation[] | null>
+export type Edit = (access: Access) => Promise<readonly BatchOperation[] | null>
+
+/** The fence applies only outside a transaction. */
+export type EditOptions = ChangeJobOptions & FenceOptions
 
 /** An edit that only creates an absent job can run beside others of its kind. */
 type EditKind = 'create' | 'change'
-type EditOutcome = 'changed' | 'unchanged' | 'conflict'
+/** A number is the revision of the write. */
+type EditOutcome = number | 'unchanged' | 'conflict'
 
 /** The worker learns of a cancellation through a watch, so the key need not last. */
 const cancelledTtlMs = 1000
@@ -66,24 +74,23 @@ export class JobEditor {
   }
 
   /** Resolves to whether the edit has changed the job. */
-  async edit(id: string, kind: EditKind, options: ChangeJobOptions, edit: Edit): Promise<boolean> {
+  async edit(id: string, kind: EditKind, options: EditOptions, edit: Edit): Promise<boolean> {
     if (options.transaction !== undefined) return editWithin(this.#records, id, options.transaction, edit)
     if (kind === 'create') {
       // Of a burst of creations one wins, and the second attempts of the others find nothing left to do.
-      const outcome = await this.#inTurn(id, 'shared', options, () => this.#repeat(2, options, edit))
-      if (outcome !== 'conflict') return outcome === 'changed'
+      const outcome = await this.inTurn(id, 'shared', options, () => this.repeat(options, edit, 2))
+      if (outcome !== 'conflict') return outcome !== 'unchanged'
     }
-    const repeatUntilDone = () => this.#repeat(Number.POSITIVE_INFINITY, options, edit)
-    return (await this.#inTurn(id, 'exclusive', options, repeatUntilDone)) === 'changed'
+    return (await this.inTurn(id, 'exclusive', options, () => this.repeat(options, edit))) !== 'unchanged'
   }
 
   /** Runs attempts after the earlier edits of the job have ended. Consecutive shared turns run side by side. */
-  async #inTurn(
+  async inTurn<Result>(
     id: string,
     mode: 'shared' | 'exclusive',
     options: WaitOptions,
-    attempts: () => Promise<EditOutcome>,
-  ): Promise<EditOutcome> {
+    attempts: () => Promise<Result>,
+  ): Promise<Result> {
     const limit = workOf(this.#records.kv).limits.transactions
     limit.add(1, 0)
     const keys = [{ name: this.#records.prefix + id }]
@@ -101,41 +108,38 @@ export class JobEditor {
     const { kv, name } = this.#records
     const { signal, timeoutMs = workOf(kv).requestTimeoutMs } = options
     checkTimeout('timeoutMs', timeoutMs)
+    const group = groupOf(id)
     const reason = () =>
       new UnavailableError(
-        `${describeJob(name, publicIdOf(id))} was not changed, because earlier changes of it took more than ${timeoutMs} ms: retry, or raise \`timeoutMs\``,
+        `${group === undefined ? describeJob(name, publicIdOf(id)) : describeGroup(name, group)} was not changed, because earlier changes of it took more than ${timeoutMs} ms: retry, or raise \`timeoutMs\``,
         'TIMEOUT',
       )
     const stop = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
     await unlessAborted(waiting, stop.signal).finally(stop.release)
   }
 
-  async #repeat(maxAttempts: number, options: ChangeJobOptions, edit: Edit): Promise<EditOutcome> {
+  /** Runs an edit until its write finds no conflict. */
+  async repeat(options: EditOptions, edit: Edit, maxAttempts = Number.POSITIVE_INFINITY): Promise<EditOutcome> {
+    const { signal, timeoutMs, fence } = options
+    let access: ConditionalAccess | undefined
     for (let attempts = 0; attempts < maxAttempts; attempts++) {
-      const outcome = await this.#attempt(options, edit)
-      if (outcome !== 'conflict') return outcome
+      access = new ConditionalAccess(this.#records, { signal, timeoutMs }, access)
+      const then = await edit(access)
+      if (then === null) return 'unchanged'
+      const request = { if: access.conditions, then }
+      const { succeeded, revision } = await this.#records.kv.txn(request, {
+        ...access.options,
+        ...(fence && { fence }),
+      })
+      if (succeeded) return revision
     }
     return 'conflict'
-  }
-
-  async #attempt({ signal, timeoutMs }: ChangeJobOptions, edit: Edit): Promise<EditOutcome> {
-    const { kv } = this.#records
-    const conditions = new Map<string, Compare>()
-    const then = await edit(async (key) => {
-      const entry = await kv.get(key, { signal, timeoutMs })
-      conditions.set(key, entry === undefined ? { key, absent: true } : { key, revision: entry.revision })
-      return entry
-    })
-    if (then === null) return 'unchanged'
-    const { succeeded } = await kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })
-    return succeeded ? 'changed' : 'conflict'
   }
 }
 
 function editWithin(records: QueueRecords, id: string, transaction: Transaction, edit: Edit): Promise<boolean> {
-  const view = transaction.view(records.json)
   const run = async () => {
-    const writes = await edit((key) => view.getForWrite(key))
+    const writes = await edit(accessThrough(records, transaction))
     for (const write of writes ?? [])
       if ('put' in write) transaction.put(write.put, write.value, { ttlMs: write.ttlMs })
       else transaction.delete(write.delete)
@@ -148,22 +152,30 @@ function editWithin(records: QueueRecords, id: string, transaction: Transaction,
 }
 
 /** Returns the writes that remove a job in any state, and stop it if it is running. */
-export function removalOf(records: QueueRecords, id: string, location: Location): BatchOperation[] {
-  if ('failed' in location) return [{ delete: records.failedPrefix + id }]
-  if ('completed' in location) return [{ delete: records.statusPrefix + id }]
-  const { job, entry } = location
-  if (!records.isStarted(entry)) return records.dequeue(job)
-  const cancelled = records.put(records.cancelledPrefix + id, entry.revision, cancelledTtlMs)
+export function removalOf(records: QueueRecords, id: string, location: Location, leaseMs: number): BatchOperation[] {
+  if ('failed' in location) return [{ delete: records.failedKey(id) }]
+  if ('completed' in location) return [{ delete: records.statusKey(id) }]
+  return [...records.dequeue(location.job), ...stopOf(records, location, leaseMs)]
+}
+
+/** Returns the writes that stop the attempt of a job whose key is deleted in the same write. */
+export function stopOf(records: QueueRecords, { job, entry }: Queued, leaseMs: number): BatchOperation[] {
+  if (!records.isStarted(entry)) return []
+  const cancelled = records.put(records.cancelledPrefix + job.id, entry.revision, cancelledTtlMs)
   // The claim goes too, or it would hold up a new job with the same id.
-  return [...records.dequeue(job), { delete: records.claimPrefix + id }, cancelled]
+  return [{ delete: records.claimKey(job.id) }, cancelled, ...holdOf(records, job.id, entry.revision, leaseMs)]
+}
+
+/** Returns the writes that keep the jobs of a group from starting beside an aborted handler, until that has ended. */
+export function holdOf(records: QueueRecords, id: string, revision: number, leaseMs: number): BatchOperation[] {
+  const group = groupOf(id)
+  return group === undefined ? [] : [records.put(records.groupKey('stopping', group), revision, leaseMs)]
 }
 
 /** Returns the writes that give an unclaimed job another due time. */
-export function moveOf(records: QueueRecords, { job, entry }: Queued, dueMs: number, wallClockMs: number) {
-  const record = decodeUnclaimed(records, entry)
-  // A plain job gets a status record, because its key no longer follows from its id.
-  const tracking = record.tracking ?? { priority: 0, keepResultMs: 0 }
-  const puts = records.enqueue(job.id, dueMs, { ...record, tracking }, wallClockMs)
+export function moveOf(records: QueueRecords, { job, entry }: Queued, due: Due): BatchOperation[] {
+  const record: JobRecord = { ...decodeUnclaimed(records, entry), isThrottled: undefined }
+  const puts = records.enqueue(job.id, due, record)
   // A transaction would rewrite the key in place, which looks like a claim.
   return puts[0]!.put === job.key ? [] : [{ delete: job.key }, ...puts]
 }

@@ -1,8 +1,12 @@
 /** The errors of queues, and the conversion of whatever a job handler throws into text. */
 import { inspect } from 'node:util'
-import { isError, messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
+import { InvalidArgumentError, isError, messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
+import { checkOptions } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
+import { queueShapes } from './option-shapes.js'
+import { checkDue } from './options.js'
 import type { JobRecord } from './records.js'
+import type { DueOptions } from './types.js'
 
 /**
  * A job handler throws this error to fail the job without further attempts. Code: `UNRECOVERABLE`.
@@ -18,11 +22,38 @@ export class UnrecoverableError extends QuorateError {
   }
 }
 
+/**
+ * A job handler throws this error to run the job again later, for example after a response with the status 429. The
+ * attempt is no failure, and does not count against `maxAttempts`. A job of a group keeps its place. Code: `RETRY_LATER`.
+ *
+ * @example
+ * const worker = mails.work(({ attempt }) => {
+ *   if (attempt === 1) throw new RetryLater({ delayMs: 30_000 })
+ * })
+ */
+export class RetryLater extends QuorateError {
+  /** When the job runs again. */
+  readonly due: DueOptions
+
+  /** @throws InvalidArgumentError unless exactly one of `delayMs` and `runAt` is given, and is valid. */
+  constructor(options: DueOptions) {
+    super('RETRY_LATER', 'The handler has deferred the job', true)
+    const { delayMs, runAt } = checkOptions(queueShapes.retryLater, options)
+    if ((delayMs ?? runAt) === undefined) throw new InvalidArgumentError('`RetryLater` needs `delayMs` or `runAt`')
+    this.due = { delayMs, runAt }
+    checkDue(this.due)
+  }
+}
+
 type JobErrorCode =
   'QUEUE_JOB_FAILED' | 'QUEUE_JOB_CANCELLED' | 'QUEUE_JOB_TIMEOUT' | 'QUEUE_JOB_NOT_FOUND' | 'BAD_RESULT'
 
 export function describeJob(queue: string, id: string): string {
   return printable(`Job ${JSON.stringify(id)} of queue ${JSON.stringify(queue)}`)
+}
+
+export function describeGroup(queue: string, group: string): string {
+  return printable(`Group ${JSON.stringify(group)} of queue ${JSON.stringify(queue)}`)
 }
 
 export function jobError(code: JobErrorCode, message: string): QuorateError {
@@ -50,6 +81,15 @@ export function failureOf(thrown: unknown): Failure {
     return { error, errorDetails, isUnrecoverable: thrown instanceof UnrecoverableError }
   } catch {
     return { error }
+  }
+}
+
+/** Returns when a job runs again, if the thrown value is a RetryLater. Like `failureOf`, it never throws. */
+export function deferralOf(thrown: unknown): DueOptions | undefined {
+  try {
+    return thrown instanceof RetryLater ? thrown.due : undefined
+  } catch {
+    return undefined
   }
 }
 

@@ -1,22 +1,25 @@
 /**
- * JobFinder tells a worker which job to claim next. It keeps a short, sorted list of candidates.
+ * JobFinder tells a worker which job to claim next. It keeps short, sorted lists of candidates.
  *
- * While the list holds every job that is due, a watch keeps it current. When the queue has a backlog, the watch is
- * closed, because it would send every job to every worker, and frequent searches refill the list instead.
+ * While the lists hold every job that is due, a watch keeps them current. When the lanes have a backlog, the watch is
+ * closed, because it would send every job to every worker, and frequent searches refill the lists instead.
  *
  * Invariants:
  * 1. Each partition is searched by itself. One that does not respond delays the others by `maxRoundMs`, and then not
  *    again until its request has timed out.
  * 2. A candidate is only a hint. The claim decides who gets the job, so a stale or missing candidate costs only time.
+ * 3. Jobs of groups alternate with the others. By due time, each next job of a group would wait behind all of those.
  */
 
 import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { ownWatch } from '../base/store-work.js'
-import { waitAtMost } from '../base/waiting.js'
+import { pause, waitAtMost } from '../base/waiting.js'
 import type { Watch, WatchPut } from '../kv/kv.js'
 import { partitionOf, partitionsOf } from '../kv/partitions.js'
-import { compareJobs, type JobKey, parkedPriority, type QueueRecords } from './records.js'
+import { Candidates } from './candidates.js'
+import { isDue } from './due.js'
+import { type JobKey, parkedPriority, type QueueRecords } from './records.js'
 import type { Rivals } from './rivals.js'
 import { type Candidate, candidateOf, type SearchRequest, type SearchResult, searchPartition } from './search.js'
 
@@ -29,6 +32,8 @@ export interface FinderOptions {
   readonly signal: AbortSignal
   /** The jobs that the worker is already claiming or running, by key. */
   readonly held: ReadonlyMap<string, unknown>
+  /** Called before `next` returns a job. If it refuses, the caller must call `next` again when it would not. */
+  readonly mayTake: () => boolean
   /** Called when `next` may have a job. */
   readonly onChange: () => void
   /** Called when a search has failed. Returns the delay before the next one. */
@@ -54,15 +59,21 @@ const maxPostponed = 1000
 
 export class JobFinder {
   readonly #options: FinderOptions
-  #candidates: Candidate[] = []
+  readonly #ungrouped: Candidates
+  readonly #grouped: Candidates
   /** The partitions whose search is in flight, with the jobs that were held or reported since it began. */
   readonly #searching = new Map<number, Set<string>>()
   /** For each partition, the number of overdue claims. It gets no further ones. */
   readonly #blocked = new Map<number, number>()
   /** The time until which each of these jobs is skipped. */
   readonly #postponed = new Map<string, number>()
-  #watch: Watch | null = null
+  /** The jobs that wait in memory for their group to allow a start. */
+  readonly #snoozed = new Set<string>()
+  #watch: { readonly prefix: string; readonly events: Watch } | null = null
   #hasBacklog = false
+  #hasSeenGroups = false
+  #isTurnOfGroups = false
+  #wasRefused = false
   /** During a round of searches, the time until which the old candidates may be used. Otherwise null. */
   #usableUntilMs: number | null = null
   #searchAtMs = 0
@@ -74,6 +85,8 @@ export class JobFinder {
 
   constructor(options: FinderOptions) {
     this.#options = options
+    this.#ungrouped = new Candidates(options.rivals)
+    this.#grouped = new Candidates(options.rivals)
     options.signal.addEventListener('abort', () => this.#cancelTimer())
   }
 
@@ -84,48 +97,68 @@ export class JobFinder {
 
   /** Removes and returns the next candidate. If there is none, `onChange` is called when it is worth asking again. */
   next(): Candidate | undefined {
-    const { runtime, onChange } = this.#options
+    const { runtime, mayTake, onChange } = this.#options
     const nowMs = runtime.nowMs()
     const isPaused = this.#postponed.size >= maxPostponed
-    const isRunningOut = this.#hasBacklog && !isPaused && this.#candidates.length < this.#refillBelow
+    const isRunningOut = !isPaused && (this.#isRunningOut(this.#ungrouped) || this.#isRunningOut(this.#grouped))
     if (this.#usableUntilMs === null && (nowMs >= this.#searchAtMs || isRunningOut)) inBackground(this.#searchAll())
-    if (this.#usableUntilMs !== null && nowMs > this.#usableUntilMs) return undefined
-    const candidate = isPaused ? undefined : this.#pick()
-    if (candidate === undefined && this.#usableUntilMs === null) {
+    // A permission to start does not last, so on a slow network it might expire during every search.
+    if (this.#usableUntilMs !== null && nowMs > this.#usableUntilMs && !this.#wasRefused) return undefined
+    const candidate = isPaused ? undefined : this.#peek()
+    this.#wasRefused = candidate !== undefined && !mayTake()
+    if (this.#wasRefused) return undefined
+    if (candidate !== undefined) this.#take(candidate)
+    else if (this.#usableUntilMs === null) {
       this.#cancelTimer()
       this.#cancelTimer = runtime.schedule(this.#searchAtMs - nowMs, onChange)
     }
     return candidate
   }
 
-  #pick(): Candidate | undefined {
-    const candidates = this.#candidates
-    while (candidates.length > 0) {
-      const [candidate] = candidates.splice(this.#options.rivals.isContended ? this.#bestIndex() : 0, 1) as [Candidate]
-      if (this.#isExcluded(candidate.key) || this.#blocked.has(candidate.partition)) continue
-      this.#taken++
-      // A search in flight may still see the job as unclaimed.
-      this.#searching.get(candidate.partition)?.add(candidate.key)
-      return candidate
-    }
-    return undefined
+  #isRunningOut({ isCutOff, length }: Candidates): boolean {
+    return isCutOff && length < this.#refillBelow
   }
 
-  /** Among the most urgent candidates, chooses the first of this worker's share, or else the one closest to it. */
-  #bestIndex(): number {
-    const candidates = this.#candidates
-    let best = 0
-    for (let index = 0; candidates[index]?.priority === candidates[0]!.priority; index++) {
-      const affinity = this.#affinityOf(candidates[index]!)
-      if (affinity > 0) return index
-      if (affinity > candidates[best]!.affinity!) best = index
-    }
-    return best
+  #listOf({ kind }: JobKey): Candidates {
+    return kind === 'placed' ? this.#grouped : this.#ungrouped
   }
 
-  readonly #affinityOf = (job: Candidate): number => (job.affinity ??= this.#options.rivals.affinityOf(job))
+  #peek(): Candidate | undefined {
+    const [ungrouped, grouped] = [this.#ungrouped.peek(this.#isUnwanted), this.#grouped.peek(this.#isUnwanted)]
+    if (ungrouped === undefined || grouped === undefined) return ungrouped ?? grouped
+    return (ungrouped.priority === 0 ? this.#isTurnOfGroups : ungrouped.priority > 0) ? grouped : ungrouped
+  }
 
-  readonly #isExcluded = (key: string): boolean => this.#options.held.has(key) || this.#postponed.has(key)
+  #take(candidate: Candidate): void {
+    this.#listOf(candidate).remove(candidate.key)
+    this.#isTurnOfGroups = candidate.kind !== 'placed'
+    this.#taken++
+    // A search in flight may still see the job as unclaimed.
+    this.#searching.get(candidate.partition)?.add(candidate.key)
+  }
+
+  readonly #isExcluded = (key: string): boolean =>
+    this.#options.held.has(key) || this.#postponed.has(key) || this.#snoozed.has(key)
+
+  readonly #isUnwanted = ({ key, partition }: Candidate): boolean =>
+    this.#isExcluded(key) || this.#blocked.has(partition)
+
+  /** Suggests a job again after a time, without a search. */
+  snooze(candidate: Candidate, delayMs: number): void {
+    const { runtime, signal, onChange } = this.#options
+    this.#snoozed.add(candidate.key)
+    const wake = () => {
+      this.#snoozed.delete(candidate.key)
+      this.#insert(candidate)
+      onChange()
+    }
+    inBackground(pause(runtime, delayMs, signal).then(wake, () => {}))
+  }
+
+  #insert(candidate: Candidate): void {
+    this.#searching.get(candidate.partition)?.add(candidate.key)
+    this.#listOf(candidate).insert(candidate)
+  }
 
   /** Skips a job that could not be claimed. */
   postpone(key: string, delayMs: number): void {
@@ -158,7 +191,7 @@ export class JobFinder {
   }
 
   async #searchAll(): Promise<void> {
-    const { records, runtime, rivals, concurrency, signal, onChange } = this.#options
+    const { records, runtime, rivals, concurrency, onChange } = this.#options
     const nowMs = runtime.nowMs()
     const isSweep = !this.#hasBacklog || nowMs >= this.#sweepAtMs
     if (isSweep) this.#sweepAtMs = nowMs + sweepIntervalMs
@@ -180,21 +213,22 @@ export class JobFinder {
     const searches = partitions.map(async (partition) => {
       const apply = await this.#search({ partition, limit, isSweep, readsValues })
       if (arrived !== null) return void arrived.push(apply)
-      if (apply().length > 0) this.#hasBacklog = true
+      for (const cutoff of apply()) this.#hasBacklog = this.#listOf(cutoff).isCutOff = true
       onChange()
     })
     await waitAtMost(runtime, maxRoundMs, Promise.all(searches))
-    const [cutoff] = arrived.flatMap((apply) => apply()).sort(compareJobs)
+    const cutoffs = arrived.flatMap((apply) => apply())
     arrived = null
     this.#usableUntilMs = null
-    if (cutoff !== undefined) {
-      this.#candidates = this.#candidates.filter((candidate) => compareJobs(candidate, cutoff) <= 0)
-      if (rivals.isContended) this.#keepShare(cutoff)
-      this.#enterBacklog(runtime.nowMs() + refreshIntervalMs)
-    } else {
-      this.#hasBacklog = false
-      if (this.#watch === null && !signal.aborted) inBackground(this.#follow())
-    }
+    for (const list of [this.#ungrouped, this.#grouped])
+      list.cutAt(
+        cutoffs.filter((cutoff) => this.#listOf(cutoff) === list),
+        this.#refillBelow + minSearchLimit,
+      )
+    this.#hasSeenGroups ||= this.#grouped.length > 0
+    this.#hasBacklog = cutoffs.length > 0
+    if (this.#hasBacklog) this.#searchAtMs = Math.min(this.#searchAtMs, runtime.nowMs() + refreshIntervalMs)
+    this.#adjustWatch()
     onChange()
   }
 
@@ -220,45 +254,40 @@ export class JobFinder {
       const isKept = (old: Candidate) =>
         old.partition !== partition.id || changedKeys.has(old.key) || (old.version > 1 && !isSweep)
       const found = result?.candidates.filter(({ key }) => !changedKeys.has(key)) ?? []
-      this.#candidates = this.#candidates.filter(isKept).concat(found).sort(compareJobs)
+      for (const list of [this.#ungrouped, this.#grouped])
+        list.replace(
+          isKept,
+          found.filter((job) => this.#listOf(job) === list),
+        )
       return result?.cutoffs ?? []
     }
   }
 
-  /**
-   * Drops the candidates that other workers will take before the next search. More urgent jobs stay, and a worker whose
-   * share is running out keeps some jobs of the slower workers.
-   */
-  #keepShare(cutoff: JobKey): void {
-    const affinities = this.#candidates.map(this.#affinityOf).sort((one, other) => other - one)
-    const lowest = Math.min(0, affinities[this.#refillBelow + minSearchLimit] ?? Number.NEGATIVE_INFINITY)
-    this.#candidates = this.#candidates.filter((job) => job.priority < cutoff.priority || job.affinity! >= lowest)
-  }
-
-  #enterBacklog(searchAtMs: number): void {
-    this.#hasBacklog = true
-    this.#searchAtMs = Math.min(this.#searchAtMs, searchAtMs)
-    inBackground(this.#watch?.close())
+  /** Beside a backlog of other jobs, the groups are still watched, or each would run one job for each search. */
+  #adjustWatch(): void {
+    const { records, signal } = this.#options
+    const groupsOnly = this.#hasSeenGroups && !this.#grouped.isCutOff ? records.grouped.jobs : undefined
+    const prefix = this.#hasBacklog ? groupsOnly : records.prefix
+    if (prefix === this.#watch?.prefix) return
+    inBackground(this.#watch?.events.close())
     this.#watch = null
+    if (prefix !== undefined && !signal.aborted) inBackground(this.#follow(prefix))
   }
 
   /** Keeps the candidates current until the watch is closed. */
-  async #follow(): Promise<void> {
+  async #follow(prefix: string): Promise<void> {
     const { records, runtime, signal } = this.#options
-    let watch: Watch | null = null
+    let watch: Watch | undefined
     try {
-      watch = this.#watch = ownWatch(records.kv.watch({ prefix: records.prefix, signal }))
-      // The sweep finds what changed before the watch began. A watch is not ready while any group is unavailable.
-      const cancel = runtime.schedule(maxRoundMs, () => this.sweep())
-      watch.ready.finally(cancel).then(
-        () => this.sweep(),
-        () => {},
-      )
+      watch = ownWatch(records.kv.watch({ prefix, signal }))
+      this.#watch = { prefix, events: watch }
+      // The sweep finds what changed before the watch began.
+      whenReady(runtime, watch, () => this.sweep())
       await this.#consume(watch)
     } catch {
       // The next search runs into any lasting error too, and reports it.
     }
-    if (this.#watch !== watch) return
+    if (this.#watch?.events !== watch) return
     this.#watch = null
     this.#searchAt(runtime.nowMs() + sweepIntervalMs)
   }
@@ -272,30 +301,40 @@ export class JobFinder {
       const key = Buffer.from(event.key).toString()
       const job = records.parse(key)
       if (job === undefined) {
-        if (!key.startsWith(records.claimPrefix)) continue
+        const claimedId = records.claimedId(key)
+        if (claimedId === undefined) continue
         if (event.type === 'put') rivals.onClaimSeen(event.value)
         // A claim that disappears without its job has expired, or was given up.
-        else if (key.slice(records.claimPrefix.length) !== lastDeletedId) this.sweep()
+        else if (claimedId !== lastDeletedId) this.sweep()
         continue
       }
-      const index = this.#candidates.findIndex((candidate) => candidate.key === key)
-      if (index >= 0) this.#candidates.splice(index, 1)
+      if (job.kind === 'backlog') continue
+      this.#listOf(job).remove(key)
       if (event.type === 'delete') lastDeletedId = job.id
       // A transaction that replaces a tracked job may rewrite it in place.
-      else if (event.version === 1 || (key.startsWith(records.trackedPrefix) && !records.isStarted(event)))
-        this.#onAdded(job, event)
+      else if (event.version === 1 || (job.kind === 'tracked' && !records.isStarted(event))) this.#onAdded(job, event)
     }
   }
 
   #onAdded(job: JobKey, event: WatchPut): void {
     const { records, runtime, concurrency, onChange } = this.#options
-    const delayMs = job.dueMs - runtime.wallClockMs()
-    if (delayMs > 0 || job.priority === parkedPriority) return this.#searchAt(runtime.nowMs() + Math.max(0, delayMs))
-    const partition = partitionOf(records.kv, job.key).id
-    this.#searching.get(partition)?.add(job.key)
-    const index = this.#candidates.findLastIndex((candidate) => compareJobs(candidate, job) <= 0) + 1
-    this.#candidates.splice(index, 0, candidateOf(job, partition, event))
-    if (this.#candidates.length > 4 * Math.max(concurrency, minSearchLimit)) this.#enterBacklog(runtime.nowMs())
+    const wallClockMs = runtime.wallClockMs()
+    if (!isDue(job, wallClockMs) || job.priority === parkedPriority)
+      return this.#searchAt(runtime.nowMs() + Math.max(0, job.dueMs - wallClockMs))
+    this.#insert(candidateOf(job, partitionOf(records.kv, job.key).id, event))
+    this.#hasSeenGroups ||= job.kind === 'placed'
+    const list = this.#listOf(job)
+    if (list.length > 4 * Math.max(concurrency, minSearchLimit)) {
+      this.#hasBacklog = list.isCutOff = true
+      this.#searchAtMs = Math.min(this.#searchAtMs, runtime.nowMs())
+      this.#adjustWatch()
+    }
     onChange()
   }
+}
+
+/** Calls a function when a watch is ready. That waits for every Raft group, so it is also called once that is overdue. */
+export function whenReady(runtime: Runtime, watch: Watch, call: () => void): void {
+  const cancel = runtime.schedule(maxRoundMs, call)
+  watch.ready.finally(cancel).then(call, () => {})
 }

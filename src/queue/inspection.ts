@@ -1,8 +1,8 @@
 /**
- * Reads the state of jobs, and waits for results. It never writes.
+ * Reads the state of one job, and waits for results. It never writes.
  *
- * A job moves between keys, and these functions read one key after another. Lists therefore show no single
- * point in time. The calls for one job read again until they see a state that the job really had.
+ * A job moves between keys, and these functions read one key after another. They read again until they see a state
+ * that the job really had.
  */
 
 import { CompactedError, InvalidArgumentError } from '../base/errors.js'
@@ -11,16 +11,17 @@ import type { Runtime } from '../base/runtime.js'
 import { ownWatch } from '../base/store-work.js'
 import type { KeyValue, WaitOptions, Watch } from '../kv/kv.js'
 import { partitionOf } from '../kv/partitions.js'
+import type { Read } from './access.js'
+import { isDue } from './due.js'
 import { describeJob, jobError, storedReason } from './errors.js'
+import { groupOf, parsePlainId, publicIdOf } from './ids.js'
 import {
   type CompletedStatus,
-  formatDue,
   type JobKey,
   type JobRecord,
-  parsePlainId,
-  publicIdOf,
   type QueueRecords,
   type StatusRecord,
+  startOfClaim,
 } from './records.js'
 import type { JobInfo, JobState } from './types.js'
 
@@ -33,8 +34,6 @@ export interface Queued {
 /** Where a job is. */
 export type Location = Queued | { readonly failed: JobRecord } | { readonly completed: CompletedStatus }
 
-export type Read = (key: string) => Promise<KeyValue | undefined>
-
 /** Finds a job by its stored id. Every key on which the result depends is read with `read`. */
 export async function locate(
   records: QueueRecords,
@@ -43,7 +42,7 @@ export async function locate(
   read: Read = (key) => records.kv.get(key, options),
 ): Promise<Location | undefined> {
   const plainId = parsePlainId(id)
-  let key = plainId?.dueMs === undefined ? undefined : `${records.plainPrefix}${formatDue(plainId.dueMs)}/${id}`
+  let [key] = records.plainKeysOf(id)
   /** A status record or a scan that names such a key again is out of date. */
   const missingKeys = new Set<string | undefined>([undefined])
   // The job may be dead-lettered, retried or moved between two reads, so it is absent only after a second pass.
@@ -51,7 +50,7 @@ export async function locate(
     const entry = key === undefined ? undefined : await read(key)
     if (entry !== undefined) return { job: records.parse(key!)!, record: records.decode(entry), entry }
     missingKeys.add(key)
-    const [statusEntry, failed] = await Promise.all([read(records.statusPrefix + id), read(records.failedPrefix + id)])
+    const [statusEntry, failed] = await Promise.all([read(records.statusKey(id)), read(records.failedKey(id))])
     if (failed !== undefined) return { failed: records.decode(failed) }
     const status = statusEntry && records.decode<StatusRecord>(statusEntry)
     if (isCompleted(status)) return { completed: status }
@@ -61,12 +60,17 @@ export async function locate(
 }
 
 /** Until a job has completed, its status record names its key. */
-function isCompleted(status: StatusRecord | undefined): status is CompletedStatus {
+export function isCompleted(status: StatusRecord | undefined): status is CompletedStatus {
   return status !== undefined && !('key' in status)
 }
 
-/** A retry moves a job to a later key, so the scan cannot miss it. It reads only the job's shard. */
+/**
+ * Finds a plain job that 0.4.0 has stored or retried. A retry moved it to a later key, so the scan cannot miss it. It
+ * reads only the job's shard.
+ */
 async function findPlainKey(records: QueueRecords, id: string, options: WaitOptions): Promise<string | undefined> {
+  const [, unranked] = records.plainKeysOf(id)
+  if (unranked !== undefined && (await records.kv.get(unranked, options)) !== undefined) return unranked
   const partition = partitionOf(records.kv, id)
   for await (const entry of partition.scan({ ...options, prefix: records.plainPrefix, keysOnly: true })) {
     const job = records.parse(Buffer.from(entry.key).toString())!
@@ -75,26 +79,28 @@ async function findPlainKey(records: QueueRecords, id: string, options: WaitOpti
   return undefined
 }
 
-function infoOf(id: string, state: JobState, record: JobRecord, dueMs?: number): JobInfo {
-  const { data, attempts, tracking, errorDetails, failedMs } = record
+function definedOf<Fields extends object>(fields: Fields): { [Name in keyof Fields]?: NonNullable<Fields[Name]> } {
+  return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as object
+}
+
+export function infoOf(id: string, state: JobState, record: JobRecord): JobInfo {
+  const { data, attempts, tracking, occurrence, errorDetails, failedMs } = record
   const error = state === 'failed' || record.error !== undefined ? storedReason(record) : undefined
-  const optional = Object.entries({ dueMs, error, errorDetails, failedMs }).filter(([, value]) => value !== undefined)
-  return {
-    id: publicIdOf(id),
-    state,
-    attempts,
-    data,
-    priority: tracking?.priority ?? 0,
-    ...Object.fromEntries(optional),
-  }
+  const optional = definedOf({ group: groupOf(id), occurrence, error, errorDetails, failedMs })
+  return { id: publicIdOf(id), state, attempts, data, priority: tracking?.priority ?? 0, ...optional }
 }
 
-function completedInfoOf(id: string, { attempts, result }: CompletedStatus): JobInfo {
-  return { id: publicIdOf(id), state: 'completed', attempts, result }
+export function queuedInfoOf({ job, record }: Queued, claim: KeyValue | undefined, wallClockMs: number): JobInfo {
+  const info = infoOf(job.id, stateOf(job, claim, wallClockMs), record)
+  return { ...info, dueMs: job.dueMs, ...(claim && startOfClaim(claim)) }
 }
 
-function stateOf({ dueMs }: JobKey, isClaimed: boolean, wallClockMs: number): JobState {
-  return isClaimed ? 'running' : dueMs > wallClockMs ? 'delayed' : 'waiting'
+export function stateOf(job: JobKey, claim: KeyValue | undefined, wallClockMs: number): JobState {
+  return claim !== undefined ? 'running' : isDue(job, wallClockMs) ? 'waiting' : 'delayed'
+}
+
+export function completedInfoOf(id: string, { attempts, result }: CompletedStatus): JobInfo {
+  return { id: publicIdOf(id), state: 'completed', attempts, result, ...definedOf({ group: groupOf(id) }) }
 }
 
 export async function getJob(records: QueueRecords, runtime: Runtime, id: string, options: WaitOptions) {
@@ -102,72 +108,13 @@ export async function getJob(records: QueueRecords, runtime: Runtime, id: string
   if (location === undefined) return undefined
   if ('failed' in location) return infoOf(id, 'failed', location.failed)
   if ('completed' in location) return completedInfoOf(id, location.completed)
-  const { job, record, entry } = location
-  const isClaimed = entry.version > 1 && (await records.kv.get(records.claimPrefix + id, options)) !== undefined
-  return infoOf(id, stateOf(job, isClaimed, runtime.wallClockMs()), record, job.dueMs)
+  const claim = await claimOf(records, location, (key) => records.kv.get(key, options))
+  return queuedInfoOf(location, claim, runtime.wallClockMs())
 }
 
-async function claimedIds(records: QueueRecords, options: WaitOptions): Promise<Set<string>> {
-  const ids = new Set<string>()
-  for await (const key of records.json.keys({ ...options, prefix: records.claimPrefix }))
-    ids.add(key.slice(records.claimPrefix.length))
-  return ids
-}
-
-/** After this many unwanted delayed jobs, a new request for the next lane is cheaper than reading on. */
-const maxDelayedInRow = 100
-
-/** Lists the jobs in one state, or in all of them. */
-export async function* listJobs(
-  records: QueueRecords,
-  runtime: Runtime,
-  state: JobState | undefined,
-  options: WaitOptions,
-): AsyncGenerator<JobInfo, void, void> {
-  if (state !== 'failed' && state !== 'completed') yield* listQueued(records, runtime, state, options)
-  if (state === undefined || state === 'failed') yield* listFailed(records, options)
-  if (state === undefined || state === 'completed') yield* listCompleted(records, options)
-}
-
-async function* listQueued(
-  records: QueueRecords,
-  runtime: Runtime,
-  wanted: JobState | undefined,
-  options: WaitOptions,
-): AsyncGenerator<JobInfo, void, void> {
-  const claimed = await claimedIds(records, options)
-
-  /** Returns the start of the next lane if it has skipped the rest of one, and null at the end of the prefix. */
-  async function* listFrom(prefix: string, gte: string): AsyncGenerator<JobInfo, string | null, void> {
-    let delayedInRow = 0
-    for await (const { key, value } of records.json.scan({ ...options, prefix, gte })) {
-      const job = records.parse(key)!
-      const state = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
-      delayedInRow = state === 'delayed' ? delayedInRow + 1 : 0
-      if (wanted === undefined || state === wanted) yield infoOf(job.id, state, value as JobRecord, job.dueMs)
-      else if (delayedInRow >= maxDelayedInRow && records.endOfLane(job) > key) return records.endOfLane(job)
-    }
-    return null
-  }
-
-  for (const prefix of records.jobPrefixes) {
-    let start: string | null = prefix
-    while (start !== null) start = yield* listFrom(prefix, start)
-  }
-}
-
-async function* listFailed(records: QueueRecords, options: WaitOptions): AsyncGenerator<JobInfo, void, void> {
-  const prefix = records.failedPrefix
-  for await (const { key, value } of records.json.scan({ ...options, prefix }))
-    yield infoOf(key.slice(prefix.length), 'failed', value as JobRecord)
-}
-
-async function* listCompleted(records: QueueRecords, options: WaitOptions): AsyncGenerator<JobInfo, void, void> {
-  const prefix = records.statusPrefix
-  for await (const { key, value } of records.json.scan({ ...options, prefix })) {
-    const status = value as StatusRecord
-    if (isCompleted(status)) yield completedInfoOf(key.slice(prefix.length), status)
-  }
+/** Resolves to the claim of a job that is running. */
+export async function claimOf(records: QueueRecords, { job, entry }: Queued, read: Read) {
+  return entry.version > 1 ? read(records.claimKey(job.id)) : undefined
 }
 
 /** Waits until a job has ended, and resolves to its result. The caller limits the wait with `signal`. */
@@ -176,7 +123,7 @@ export async function awaitResult(records: QueueRecords, runtime: Runtime, id: s
   const find = () => retry({ runtime, idempotent: true, delayMs: 200, signal }, () => locate(records, id, { signal }))
   for (let wasQueued = false; ; wasQueued = true) {
     // The watch starts before the read, so that no change falls between them.
-    await using watch = ownWatch(records.kv.watch({ key: records.statusPrefix + id, signal }))
+    await using watch = ownWatch(records.kv.watch({ key: records.statusKey(id), signal }))
     await watch.ready
     const location = await find()
     if (location === undefined) throw absentJobError(description, id, wasQueued)

@@ -4,8 +4,9 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
-import { formatDateMs } from '../base/runtime.js'
-import { maxPriority, type Tracking } from './records.js'
+import { formatDateMs, type Runtime } from '../base/runtime.js'
+import { type Due, dueAfter, dueNow, timed } from './due.js'
+import { maxPriority, type Retries, type Tracking } from './records.js'
 import { suspectCrashes } from './suspects.js'
 import type { AddOptions, DueOptions, QueueOptions } from './types.js'
 
@@ -41,33 +42,57 @@ export function settingsOf({ keepResultMs, ...options }: Omit<QueueOptions, 'run
 
 /** Returns undefined for a plain job. */
 export function trackingOf(options: AddOptions, defaultKeepResultMs: number | undefined): Tracking | undefined {
-  const { id, priority = 0, jobTimeoutMs, maxAttempts, retryAfterMs, maxRetryAfterMs } = options
+  const { id, group, priority = 0, jobTimeoutMs } = options
   const { keepResultMs = defaultKeepResultMs ?? (id === undefined ? 0 : dayMs) } = options
-  const hasOwnRetries = (maxAttempts ?? retryAfterMs ?? maxRetryAfterMs) !== undefined
-  if ((id ?? jobTimeoutMs) === undefined && priority === 0 && keepResultMs === 0 && !hasOwnRetries) return undefined
+  const retries = retriesOf(options)
+  if ((id ?? group ?? jobTimeoutMs ?? retries) === undefined && priority === 0 && keepResultMs === 0) return undefined
   if (!Number.isInteger(priority) || Math.abs(priority) > maxPriority)
     throw new InvalidArgumentError(
       `Expected \`priority\` to be an integer from -${maxPriority} to ${maxPriority}, got ${priority}`,
     )
-  const retries = hasOwnRetries ? { maxAttempts, retryAfterMs, maxRetryAfterMs } : undefined
   checkPositive({ jobTimeoutMs, ...retries })
   checkRange('keepResultMs', keepResultMs, 0, maxTtlMs)
   return { priority, jobTimeoutMs, keepResultMs, retries }
 }
 
-/** A time in the past becomes the present, so that the job does not overtake those that are waiting. */
-export function dueTimeOf({ runAt, delayMs }: DueOptions, wallClockMs: number): number {
+/** Returns the retry options that are given, or undefined if there are none. */
+export function retriesOf({ maxAttempts, retryAfterMs, maxRetryAfterMs }: Retries): Retries | undefined {
+  const isGiven = (maxAttempts ?? retryAfterMs ?? maxRetryAfterMs) !== undefined
+  return isGiven ? { maxAttempts, retryAfterMs, maxRetryAfterMs } : undefined
+}
+
+export function checkDue({ runAt, delayMs }: DueOptions): void {
   checkRange('delayMs', delayMs ?? 0, 0)
-  if (runAt === undefined) return wallClockMs + (delayMs ?? 0)
+  if (runAt === undefined) return
   if (delayMs !== undefined) throw new InvalidArgumentError('Expected either `runAt` or `delayMs`, got both')
-  if (looksLikeSeconds(Number(runAt), wallClockMs))
+  if (!(Number(runAt) >= 0 && Number(runAt) <= 1e14))
     throw new InvalidArgumentError(
-      `Expected \`runAt\` in milliseconds, got ${Number(runAt)}, which would be ${formatDateMs(Number(runAt))}: multiply Unix seconds by 1000`,
+      `Expected \`runAt\` to be a valid Date, or from 0 to ${1e14} milliseconds since the Unix epoch, got ${describe(Number(runAt))}`,
     )
-  if (Number(runAt) >= 0 && Number(runAt) <= 1e14) return Math.max(Number(runAt), wallClockMs)
-  throw new InvalidArgumentError(
-    `Expected \`runAt\` to be a valid Date, or from 0 to ${1e14} milliseconds since the Unix epoch, got ${describe(Number(runAt))}`,
-  )
+}
+
+/** A time in the past becomes the present, so that the job does not overtake those that are waiting. */
+export function dueOf(options: DueOptions, runtime: Runtime): Due {
+  checkDue(options)
+  if (options.runAt === undefined) return dueAfter(runtime, options.delayMs ?? 0)
+  const [runAtMs, wallClockMs] = [Number(options.runAt), runtime.wallClockMs()]
+  if (looksLikeSeconds(runAtMs, wallClockMs))
+    throw new InvalidArgumentError(
+      `Expected \`runAt\` in milliseconds, got ${runAtMs}, which would be ${formatDateMs(runAtMs)}: multiply Unix seconds by 1000`,
+    )
+  return runAtMs > wallClockMs ? { dueMs: Math.ceil(runAtMs), rank: timed } : dueNow(runtime)
+}
+
+/** Throws InvalidArgumentError if one of these options, which would take a job out of its group's order, is given. */
+export function checkInOrder(options: Pick<AddOptions, 'priority' | 'delayMs' | 'runAt' | 'replace' | 'near'>): void {
+  const { priority, delayMs, runAt, replace, near } = options
+  if (near !== undefined)
+    throw new InvalidArgumentError('The `group` determines the shard of a job, so it cannot be given with `near`')
+  const [name] = Object.entries({ priority, delayMs, runAt, replace }).find(([, value]) => value) ?? []
+  if (name !== undefined)
+    throw new InvalidArgumentError(
+      `The jobs of a \`group\` run in the order in which they were added, so they cannot have \`${name}\``,
+    )
 }
 
 /** As seconds, these are the years 2001 to 2286. As milliseconds, they are in 1970, where a test's clock may be too. */

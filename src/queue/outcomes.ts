@@ -6,21 +6,36 @@ import { backoff } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { checkValue } from '../base/values/value-check.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
+import type { AttemptOutcome } from './attempt-log.js'
+import { type Due, dueAfter, dueAgain } from './due.js'
 import type { Failure } from './errors.js'
 import type { Settings } from './options.js'
 import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type QueueRecords } from './records.js'
 
-/**
- * The writes of an outcome, followed by smaller alternatives. They are used if the store refuses the writes, because its
- * limit for a value is lower than usual, or its disks are full. An alternative may depend on that refusal.
- */
-export type Outcome = readonly (Writes | ((refusal: unknown) => Writes))[]
+export interface Outcome {
+  readonly kind: AttemptOutcome
+  /**
+   * The writes, followed by smaller alternatives. They are used if the store refuses the writes, because its limit for a
+   * value is lower than usual, or its disks are full. An alternative may depend on that refusal.
+   */
+  readonly alternatives: readonly Alternative[]
+  readonly error?: string | undefined
+  readonly retryInMs?: number
+}
+
 type Writes = readonly BatchOperation[]
+export type Alternative = Writes | ((refusal: unknown) => Writes)
+
+/** Leaves the job as an interrupted one. */
+export const noOutcome: Outcome = { kind: 'interrupted', alternatives: [] }
 
 /** Returns the writes of an alternative, given the error with which the store refused the previous one. */
-export function writesOf(alternative: Outcome[number] | undefined, refusal: unknown): Writes {
+export function writesOf(alternative: Alternative | undefined, refusal: unknown): Writes {
   return typeof alternative === 'function' ? alternative(refusal) : (alternative ?? [])
 }
+
+/** Whether an outcome takes its job out of the queue. */
+export const isFinal = ({ kind }: Outcome): boolean => kind === 'completed' || kind === 'dead-lettered'
 
 const explainRefusal = (refusal: unknown) =>
   refusal instanceof NoSpaceError ? 'the store was out of disk space' : 'it is larger than the store allows'
@@ -31,7 +46,7 @@ function countedAttempts({ attempts, excused = 0 }: JobRecord): number {
 }
 
 /** Returns the record with its last attempt no longer counted. */
-function excuse(record: JobRecord): JobRecord {
+export function excuse(record: JobRecord): JobRecord {
   return { ...record, excused: Math.min((record.excused ?? 0) + 1, record.attempts) }
 }
 
@@ -58,11 +73,15 @@ export class Outcomes {
     this.#settings = settings
   }
 
+  completed(job: JobKey, record: JobRecord, result: unknown): Outcome {
+    return { kind: 'completed', alternatives: this.#withResult(job, record, result) }
+  }
+
   /** A result that cannot be stored does not fail the job, whose work is done and must not be repeated. */
-  completed(job: JobKey, { attempts, tracking }: JobRecord, result: unknown): Outcome {
+  #withResult(job: JobKey, { attempts, tracking }: JobRecord, result: unknown): Alternative[] {
     const records = this.#records
     if (!tracking?.keepResultMs) return [records.dequeue(job)]
-    const write = (status: CompletedStatus) => records.put(records.statusPrefix + job.id, status, tracking.keepResultMs)
+    const write = (status: CompletedStatus) => records.put(records.statusKey(job.id), status, tracking.keepResultMs)
     const without = (resultError: string) => [{ delete: job.key }, write({ attempts, resultError })]
     try {
       checkValue(result, 'json', undefined, 'result')
@@ -80,8 +99,16 @@ export class Outcomes {
     const counted = countedAttempts(record)
     const failed = { ...record, crashes: undefined, error, errorDetails }
     if (isUnrecoverable || counted >= maxAttempts) return this.#deadLettered(job, failed)
-    const dueMs = this.#runtime.wallClockMs() + backoff(counted - 1, retryAfterMs, maxRetryAfterMs)
-    return withShorterErrors(failed).map((each) => this.#requeued(job, dueMs, each))
+    // The jitter keeps jobs that have failed together from being retried together.
+    const retryInMs = Math.ceil(backoff(counted - 1, retryAfterMs, maxRetryAfterMs) * (1 - this.#runtime.random() / 2))
+    const due = dueAfter(this.#runtime, retryInMs)
+    const alternatives = withShorterErrors(failed).map((each) => this.#requeued(job, due, each))
+    return { kind: 'failed', alternatives, error, retryInMs }
+  }
+
+  /** Gives the job another due time, without counting the attempt. */
+  deferred(job: JobKey, record: JobRecord, due: Due): Outcome {
+    return { kind: 'deferred', alternatives: [this.#requeued(job, due, { ...excuse(record), crashes: undefined })] }
   }
 
   /** Dead-letters a job that must not start again. Returns null for any other job. */
@@ -93,29 +120,34 @@ export class Outcomes {
     return this.#deadLettered(job, { ...record, error, errorDetails: undefined })
   }
 
-  #settingsOf({ tracking }: JobRecord): Settings {
-    const retries = tracking?.retries
-    if (retries === undefined) return this.#settings
-    // The worker's limit must not shorten the first delay that the job has asked for.
-    const maxRetryAfterMs = Math.max(this.#settings.maxRetryAfterMs, retries.retryAfterMs ?? 0)
-    return withDefaults({ ...this.#settings, maxRetryAfterMs }, retries)
+  #settingsOf(record: JobRecord): Settings {
+    let settings = this.#settings
+    for (const retries of [record.retries, record.tracking?.retries]) {
+      if (retries === undefined) continue
+      // A limit from elsewhere must not shorten the first delay that the job has asked for.
+      const maxRetryAfterMs = Math.max(settings.maxRetryAfterMs, retries.retryAfterMs ?? 0)
+      settings = withDefaults({ ...settings, maxRetryAfterMs }, retries)
+    }
+    return settings
   }
 
-  /** Returns the job to its place in the queue, without counting the attempt. */
+  /** Returns the job to its position in the queue, without counting the attempt. */
   released(job: JobKey, record: JobRecord): Outcome {
-    return [this.#requeued(job, job.dueMs, excuse(record))]
+    return { kind: 'interrupted', alternatives: [this.#requeued(job, dueAgain(job), excuse(record))] }
   }
 
   #deadLettered(job: JobKey, record: JobRecord): Outcome {
     const records = this.#records
-    return withShorterErrors({ ...record, failedMs: this.#runtime.wallClockMs() }).map((failed) => [
+    const letter = { ...record, failedMs: this.#runtime.wallClockMs() }
+    const alternatives = withShorterErrors(letter).map((failed) => [
       ...records.dequeue(job),
-      records.put(records.failedPrefix + job.id, failed, this.#settings.keepFailedMs),
+      records.put(records.failedKey(job.id), failed, this.#settings.keepFailedMs),
     ])
+    return { kind: 'dead-lettered', alternatives, error: record.error }
   }
 
   /** The delete resets the version even if the key stays the same. */
-  #requeued(job: JobKey, dueMs: number, record: JobRecord): BatchOperation[] {
-    return [{ delete: job.key }, ...this.#records.enqueue(job.id, dueMs, record, this.#runtime.wallClockMs())]
+  #requeued(job: JobKey, due: Due, record: JobRecord): BatchOperation[] {
+    return [{ delete: job.key }, ...this.#records.enqueue(job.id, due, record)]
   }
 }

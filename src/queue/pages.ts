@@ -13,10 +13,15 @@ export interface Page {
 
 const maxPageBytes = 512 * 1024
 
-export async function readPage(partition: Partition, options: ScanOptions, limit: number): Promise<Page> {
+export function readPage(source: Pick<Partition, 'scan'>, options: ScanOptions, limit: number): Promise<Page> {
+  return pageOf(source.scan({ ...options, limit, pageEntries: limit }), limit)
+}
+
+/** Collects a page from a scan that has this limit. */
+export async function pageOf(scan: AsyncIterable<KeyValue>, limit: number): Promise<Page> {
   const entries: KeyValue[] = []
   let bytes = 0
-  for await (const entry of partition.scan({ ...options, limit, pageEntries: limit })) {
+  for await (const entry of scan) {
     entries.push(entry)
     bytes += entry.value.length
     if (bytes >= maxPageBytes) return { entries, last: entry, isLarge: true }

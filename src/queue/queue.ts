@@ -1,10 +1,10 @@
 /**
- * Queue is the public interface of a queue: it validates the calls, adds, cancels and retries jobs, and starts workers.
+ * Queue is the public interface of a queue: it validates the calls, and passes them to the parts of the queue.
  * The key layout is in `records.ts`.
  *
  * Invariants:
  * 1. A job stays in the queue until it is completed, dead-lettered, cancelled or replaced, each by one atomic write.
- * 2. A call for one job needs only the group of that job.
+ * 2. A call for one job needs only the Raft group of that job, and any copy of the settings if it has a job group.
  * 3. The queue and its workers take all time and randomness from the queue's `Runtime`.
  */
 
@@ -20,33 +20,49 @@ import { linkSignals } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
+import { formatTag } from '../protocol/keys/sharding.js'
 import type { Store } from '../view/store.js'
+import type { Handler } from './attempt.js'
 import { countJobs } from './counting.js'
-import { type Edit, JobEditor, moveOf, removalOf, withOptionalTransaction } from './edits.js'
+import { withOptionalTransaction } from './edits.js'
 import { describeJob, storedReason } from './errors.js'
-import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
+import type { GroupContext } from './groups/group-change.js'
+import { GroupSettings } from './groups/group-settings.js'
+import { GroupWriter } from './groups/group-writer.js'
+import { checkGroup, groupOf, publicIdOf, storedIdOf } from './ids.js'
+import { awaitResult, getJob } from './inspection.js'
+import { JobChanges } from './job-changes.js'
+import { checkConfigure } from './limits/changes.js'
+import { StoredConfiguration } from './limits/configuration.js'
+import type { ConfigureOptions, QueueConfiguration } from './limits/types.js'
+import { JobList } from './listing.js'
 import { queueShapes } from './option-shapes.js'
-import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
-import { Outcomes } from './outcomes.js'
-import { Producer } from './producer.js'
-import { type JobRecord, publicIdOf, QueueRecords, storedIdOf } from './records.js'
+import { checkRange, dueOf, retriesOf, type Settings, settingsOf } from './options.js'
+import { type Origin, Producer } from './producer.js'
+import { type JobRecord, QueueRecords } from './records.js'
+import { StoredSchedules } from './schedules/stored-schedules.js'
+import type { ScheduleInfo, ScheduleOptions } from './schedules/types.js'
 import type {
   AddOptions,
   ChangeJobOptions,
+  ConfigurationOptions,
   DueOptions,
   FailedJob,
   Job,
   JobCounts,
   JobInfo,
+  JobPage,
   JobScope,
   ListJobsOptions,
+  PageJobsOptions,
   QueueOptions,
   RetryJobOptions,
   WorkOptions,
 } from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
 
-const states: readonly string[] = ['waiting', 'delayed', 'running', 'failed', 'completed']
+/** The largest occurrence that a schedule can store with a job. */
+const largestOccurrence = { schedule: '\0'.repeat(200), atMs: 1e14 }
 
 /**
  * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data` and
@@ -64,8 +80,11 @@ export class Queue<Data = unknown, Result = unknown> {
   readonly #runtime: Runtime
   readonly #settings: Settings
   readonly #records: QueueRecords
-  readonly #editor: JobEditor
+  readonly #origin: Origin
+  readonly #context: GroupContext
+  readonly #groups: GroupWriter
   readonly #producer: Producer
+  readonly #changes: JobChanges
 
   /**
    * Opens the queue with this name. Nothing is sent to the store until the queue is used.
@@ -85,9 +104,13 @@ export class Queue<Data = unknown, Result = unknown> {
     this.#kv = kv
     this.#runtime = runtime
     this.#settings = settingsOf(given)
-    this.#records = new QueueRecords(kv, name)
-    this.#editor = new JobEditor(this.#records, runtime)
-    this.#producer = new Producer(this.#records, runtime, this.#settings)
+    const records = new QueueRecords(kv, name)
+    this.#records = records
+    this.#origin = { retries: retriesOf(given) }
+    this.#context = { records, runtime, configuration: new StoredConfiguration(records, runtime) }
+    this.#groups = new GroupWriter(this.#context)
+    this.#producer = new Producer(records, runtime, this.#settings, this.#groups)
+    this.#changes = new JobChanges(records, runtime, this.#groups, this.#settings.leaseMs)
   }
 
   /**
@@ -97,12 +120,13 @@ export class Queue<Data = unknown, Result = unknown> {
    * With `transaction`, it resolves once the job is among the transaction's writes, and the id is valid only if that
    * run of the function commits. If the job is rejected, the transaction fails, even if the function catches the error.
    *
-   * @throws OverloadedError if the queue is full.
+   * @throws OverloadedError if the queue is full, or the job's group is.
    * @throws InvalidArgumentError if the job is larger than 1,000,000 bytes as JSON, or with the code `INVALID_VALUE` if
    * JSON would lose a part of `data`, such as a Set or NaN.
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
    * await mails.add({ to: 'bob@example.org' }, { id: 'welcome-bob', priority: -1, jobTimeoutMs: 30_000 })
+   * await mails.add({ to: 'eve@example.org' }, { group: 'example.org' })
    * await kv.transaction(async (tx) => {
    *   tx.put('orders/7', 'paid')
    *   await mails.add({ to: 'ada@example.org' }, { transaction: tx })
@@ -110,11 +134,8 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async add(data: Data, rawOptions?: AddOptions): Promise<string> {
     const options = checkOptions(queueShapes.addJob, rawOptions)
-    return withOptionalTransaction(this.#records, options, async () => {
-      const job = this.#producer.prepare(data, options)
-      await this.#producer.write(job, options)
-      return job.id
-    })
+    const add = async () => (await this.#producer.add(data, options, this.#origin)).id
+    return withOptionalTransaction(this.#records, options, add)
   }
 
   /**
@@ -128,15 +149,14 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async tryAdd(data: Data, rawOptions: Omit<AddOptions, 'replace'> & { readonly id: string }): Promise<boolean> {
     const options = takeOptions(queueShapes.tryAddJob, rawOptions)
-    return withOptionalTransaction(this.#records, options, () =>
-      this.#producer.write(this.#producer.prepare(data, options), options),
-    )
+    const add = async () => (await this.#producer.add(data, options, this.#origin)).isAdded
+    return withOptionalTransaction(this.#records, options, add)
   }
 
   /**
    * Returns the operations that add a job, without running them. Include them in your own `batch` or `txn` to write
-   * the job and your data atomically. Rejects as `add` does. A job with an `id` needs a condition, so use `add` with
-   * a `transaction` for it.
+   * the job and your data atomically. Rejects as `add` does. A job with an `id` or a `group` needs a condition, so
+   * use `add` with a `transaction` for it.
    *
    * @example
    * const key = '{order 7}/state'
@@ -145,9 +165,9 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async operations(
     data: Data,
-    rawOptions?: Omit<AddOptions, 'transaction' | 'id' | 'replace'>,
+    rawOptions?: Omit<AddOptions, 'transaction' | 'id' | 'group' | 'replace'>,
   ): Promise<BatchOperation[]> {
-    const job = this.#producer.prepare(data, checkOptions(queueShapes.jobOperations, rawOptions))
+    const job = this.#producer.prepare(data, checkOptions(queueShapes.jobOperations, rawOptions), this.#origin)
     await job.capacity.reserve()
     return [...job.operations]
   }
@@ -166,41 +186,25 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async cancel(id: string, rawOptions?: ChangeJobOptions): Promise<boolean> {
     const options = checkOptions(queueShapes.cancelJob, rawOptions)
-    return withOptionalTransaction(this.#records, options, () =>
-      this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
-    )
+    return withOptionalTransaction(this.#records, options, () => this.#changes.cancel(checkedId(id), options))
   }
 
   /**
    * Gives a waiting or delayed job another due time, and resolves to whether there was one. The job keeps its id, data,
    * options and attempts. A running job is left alone. `timeoutMs` applies to each request.
    *
-   * @throws InvalidArgumentError unless exactly one of `runAt` and `delayMs` is given.
+   * @throws InvalidArgumentError unless exactly one of `runAt` and `delayMs` is given, or if the job waits for earlier jobs
+   * of its group.
    * @example
    * const id = await mails.add({ to: 'ada@example.org' }, { delayMs: 86_400_000 })
    * await mails.reschedule(id, { runAt: new Date('2040-01-01T09:00:00Z') })
    */
   async reschedule(id: string, rawOptions: DueOptions & ChangeJobOptions): Promise<boolean> {
     const options = checkOptions(queueShapes.rescheduleJob, rawOptions)
-    const records = this.#records
-    return withOptionalTransaction(records, options, () => {
+    return withOptionalTransaction(this.#records, options, () => {
       if (options.runAt === undefined && options.delayMs === undefined)
         throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
-      const wallClockMs = this.#runtime.wallClockMs()
-      const dueMs = dueTimeOf(options, wallClockMs)
-      return this.#editQueued(id, options, async (queued, read) => {
-        const isRunning = queued.entry.version > 1 && (await read(records.claimPrefix + queued.job.id)) !== undefined
-        return isRunning ? null : moveOf(records, queued, dueMs, wallClockMs)
-      })
-    })
-  }
-
-  #editQueued(id: string, options: ChangeJobOptions, edit: (queued: Queued, read: Read) => ReturnType<Edit>) {
-    checkArgument('id', id, string)
-    const { signal, timeoutMs } = options
-    return this.#editor.edit(storedIdOf(id), 'change', options, async (read) => {
-      const location = await locate(this.#records, storedIdOf(id), { signal, timeoutMs }, read)
-      return location !== undefined && 'job' in location ? edit(location, read) : null
+      return this.#changes.reschedule(checkedId(id), dueOf(options, this.#runtime), options)
     })
   }
 
@@ -259,28 +263,48 @@ export class Queue<Data = unknown, Result = unknown> {
    * for await (const { id, dueMs } of mails.list({ state: 'delayed', limit: 100 })) console.log(id, dueMs)
    */
   async *list(options?: ListJobsOptions): AsyncGenerator<JobInfo<Data, Result>, void, void> {
-    const { state, limit = Number.POSITIVE_INFINITY, signal, timeoutMs } = checkOptions(queueShapes.listJobs, options)
-    if (state !== undefined && !states.includes(state))
-      throw new InvalidArgumentError(`Expected \`state\` to be one of ${states.join(', ')}, got ${describe(state)}`)
+    const { limit = Number.POSITIVE_INFINITY, ...selection } = checkOptions(queueShapes.listJobs, options)
+    const list = new JobList(this.#records, this.#runtime, selection)
     if (!(limit >= 0 && Math.floor(limit) === limit))
       throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 0, got ${limit}`)
     let remaining = limit
     if (remaining === 0) return
-    for await (const job of listJobs(this.#records, this.#runtime, state, { signal, timeoutMs })) {
+    for await (const [, job] of list.jobs()) {
       yield job as JobInfo<Data, Result>
       if (--remaining === 0) return
     }
   }
 
+  /**
+   * Resolves to one page of the jobs that `list` would return, and to a cursor for the next. The waiting jobs of a group
+   * are in their order. A job that changes its state between two pages may be missing, or appear twice.
+   *
+   * @throws InvalidArgumentError `BAD_CURSOR` if the cursor is not that of such a page.
+   * @example
+   * const { jobs, next } = await mails.page({ state: 'running', limit: 50 })
+   * for (const { id, startedMs, worker } of jobs) console.log(id, startedMs, worker)
+   * if (next !== undefined) console.log(await mails.page({ state: 'running', limit: 50, cursor: next }))
+   */
+  async page(rawOptions?: PageJobsOptions): Promise<JobPage<Data, Result>> {
+    const options = checkOptions(queueShapes.pageJobs, rawOptions)
+    return (await new JobList(this.#records, this.#runtime, options).page(options)) as JobPage<Data, Result>
+  }
+
   /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
   async count(rawOptions?: WaitOptions): Promise<number> {
     const options = checkOptions(queueShapes.countJobs, rawOptions)
-    const counts = await Promise.all(this.#records.jobPrefixes.map((prefix) => this.#kv.count({ ...options, prefix })))
-    return Math.min(counts[0]! + counts[1]!, (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY)
+    const { plainPrefix, backlogPrefix, ungrouped, grouped } = this.#records
+    const count = (...prefixes: string[]) =>
+      Promise.all(prefixes.map((prefix) => this.#kv.count({ ...options, prefix })))
+    // Jobs move from the first two prefixes to the others, and must not be missed by both counts.
+    const counts = [...(await count(plainPrefix, backlogPrefix)), ...(await count(ungrouped.jobs, grouped.jobs))]
+    const total = counts.reduce((sum, each) => sum + each)
+    return Math.min(total, (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY)
   }
 
   /**
-   * Resolves to the number of jobs in each state, and the age of the oldest waiting job. The store visits every job.
+   * Resolves to the number of jobs in each state, and the ages of the oldest waiting and running jobs. The store visits
+   * every job.
    *
    * @example
    * const { waiting, failed } = await mails.counts()
@@ -291,12 +315,102 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
+   * Changes the stored settings of the queue, or the overrides of one job group: whether it is paused, and its limits of
+   * concurrency and rate. They hold for the workers of all processes together. A job that is claimed after the call has
+   * resolved obeys them, and running jobs go on. Every process may make the same call when it starts.
+   *
+   * @throws InvalidArgumentError if a setting is invalid.
+   * @example
+   * await mails.configure({ concurrency: 20, perGroup: { rate: { max: 50, perMs: 1000 } } })
+   * await mails.configure({ group: 'example.org', paused: true })
+   * await mails.configure({ group: 'example.org', paused: false, concurrency: 4 })
+   */
+  async configure(options: ConfigureOptions): Promise<void> {
+    const changes = checkConfigure(options)
+    const { group, perGroup, signal, timeoutMs } = changes
+    const groups = new GroupSettings(this.#context, this.#groups)
+    if (group !== undefined) {
+      checkGroup(group)
+      return groups.configure(group, changes)
+    }
+    const { before, after } = await this.#context.configuration.change(changes)
+    if (perGroup !== undefined)
+      await groups.applyDefaults(before.perGroup ?? {}, after.perGroup ?? {}, { signal, timeoutMs })
+  }
+
+  /**
+   * Resolves to the settings that `configure` has stored for the queue, or to the overrides of one job group.
+   *
+   * @example
+   * const { paused = false } = await mails.configuration({ group: 'example.org' })
+   */
+  async configuration(rawOptions?: ConfigurationOptions): Promise<QueueConfiguration> {
+    const { group, signal, timeoutMs } = checkOptions(queueShapes.configuration, rawOptions)
+    const options = { signal, timeoutMs }
+    if (group === undefined) return structuredClone(await this.#context.configuration.current(options))
+    checkGroup(group)
+    const entry = await this.#records.json.get(this.#records.groupKey('limits', group), options)
+    return (entry?.value as QueueConfiguration | undefined) ?? {}
+  }
+
+  /**
+   * Stores a schedule, or replaces the one with this id. The queue's workers then add a job for each occurrence of its
+   * pattern, and never two for the same one. The jobs get the retry options of this object.
+   *
+   * Every process may make the same call when it starts: the next occurrence changes only if `cron` or `timezone` does.
+   * The schedule stays until `unschedule` removes it.
+   *
+   * @throws InvalidArgumentError if `id` is empty, has more than 200 characters or contains a brace, if the pattern is
+   * invalid, is ambiguous or never occurs, if the time zone is unknown, or if `add` would refuse `data` or `group`.
+   * @example
+   * await mails.schedule('digest', { cron: '0 6 * * MON', timezone: 'Europe/Berlin', data: { to: 'ada@example.org' } })
+   */
+  async schedule(id: string, options: ScheduleOptions<Data>): Promise<void> {
+    return this.#schedules.set(id, options)
+  }
+
+  /**
+   * Removes a schedule, and resolves to whether there was one. The jobs that it has already added stay in the queue.
+   *
+   * @example
+   * await mails.unschedule('digest')
+   */
+  async unschedule(id: string, options?: WaitOptions): Promise<boolean> {
+    return this.#schedules.remove(id, options)
+  }
+
+  /**
+   * Resolves to the queue's schedules, sorted by id. `timeoutMs` applies to each request.
+   *
+   * @throws CorruptionError if a stored schedule is unreadable. The message names it.
+   * @example
+   * for (const { id, nextMs } of await mails.schedules()) console.log(id, new Date(nextMs))
+   */
+  async schedules(options?: WaitOptions): Promise<ScheduleInfo<Data>[]> {
+    return (await this.#schedules.list(options)) as ScheduleInfo<Data>[]
+  }
+
+  get #schedules(): StoredSchedules {
+    const origin = { ...this.#origin, occurrence: largestOccurrence }
+    const checkJob = (data: unknown, group: string | undefined) =>
+      void this.#producer[group === undefined ? 'prepare' : 'prepareInGroup'](data, { group }, origin)
+    return new StoredSchedules(this.#records, this.#runtime, checkJob, origin.retries)
+  }
+
+  /** A job without a group goes to the shard of its schedule, so that the transaction needs no other. */
+  readonly #addScheduled: WorkerContext['addScheduled'] = ({ data, group, ...origin }, transaction) => {
+    const near = group === undefined ? formatTag(origin.occurrence.schedule) : undefined
+    return this.#producer.add(data, { group, near, transaction }, origin)
+  }
+
+  /**
    * Starts a worker that calls `run` for each job until the worker is closed. Jobs start by priority, and then roughly
-   * first in, first out, by the time at which they became due.
+   * first in, first out, by the time at which they became due. The jobs of a group start in their order.
    *
    * A job is complete when `run` resolves. When `run` rejects, the job is retried with exponential backoff, and it is
    * dead-lettered after `maxAttempts` failures or an UnrecoverableError. Delivery is at least once: a job runs again if
-   * its worker died after finishing the work but before recording that.
+   * its worker died after finishing the work but before recording that. Writes to the store take effect exactly once if
+   * the handler makes them in `complete`.
    *
    * @example
    * const worker = mails.work(({ data }) => console.log(`Sending a mail to ${data.to}`), { concurrency: 5 })
@@ -307,9 +421,14 @@ export class Queue<Data = unknown, Result = unknown> {
     const { concurrency = 1, onError = warningEmitter(this.name), signal } = takeOptions(queueShapes.work, options)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
       throw new InvalidArgumentError(`Expected \`concurrency\` to be an integer from 1 to 1000, got ${concurrency}`)
-    const [records, runtime, settings] = [this.#records, this.#runtime, this.#settings]
-    const outcomes = new Outcomes(records, runtime, settings)
-    const context = { records, runtime, settings, outcomes, run: run as WorkerContext['run'], onError }
+    const context: WorkerContext = {
+      ...this.#context,
+      settings: this.#settings,
+      groups: this.#groups,
+      addScheduled: this.#addScheduled,
+      run: run as Handler,
+      onError,
+    }
     return detached(() => new QueueWorker(context, concurrency, signal))
   }
 
@@ -321,41 +440,44 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async *failed(rawOptions?: WaitOptions): AsyncGenerator<FailedJob<Data>, void, void> {
     const options = checkOptions(kvShapes.viewScan, rawOptions)
-    for await (const { key, value } of this.#kv.view<JobRecord<Data>>(this.#records.failedPrefix).scan(options)) {
-      const { data, attempts: attempt, failedMs = 0 } = value
-      yield { id: publicIdOf(key), data, attempt, error: storedReason(value), failedMs }
-    }
+    let remaining = (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY
+    for (const { failed } of [this.#records.ungrouped, this.#records.grouped])
+      for await (const { key, value } of this.#kv.view<JobRecord<Data>>(failed).scan(options)) {
+        if (remaining-- === 0) return
+        const { data, attempts: attempt, occurrence, failedMs = 0 } = value
+        const group = groupOf(key)
+        const origin = { ...(group !== undefined && { group }), ...(occurrence && { occurrence }) }
+        yield { id: publicIdOf(key), data, attempt, ...origin, error: storedReason(value), failedMs }
+      }
   }
 
   /**
-   * Moves a dead-lettered job back into the queue and resets its attempts. Resolves to false if there is no such job.
+   * Moves a dead-lettered job back into the queue and resets its attempts. A job of a group goes to the end of its group.
+   * With `interrupt`, it also stops a running job, which then runs again. Resolves to false if there is no such job.
    *
    * @example
    * for await (const { id } of mails.failed()) await mails.retry(id)
+   * await mails.retry('welcome-bob', { interrupt: true })
    */
   async retry(id: string, rawOptions?: RetryJobOptions): Promise<boolean> {
-    checkArgument('id', id, string)
-    const { delayMs, runAt, ...options } = checkOptions(queueShapes.retryJob, rawOptions)
-    const wallClockMs = this.#runtime.wallClockMs()
-    const dueMs = dueTimeOf({ delayMs, runAt }, wallClockMs)
-    const records = this.#records
-    const key = records.failedPrefix + storedIdOf(id)
-    const entry = await records.json.get(key, { signal: options.signal, timeoutMs: options.timeoutMs })
-    if (entry === undefined) return false
-    const { data, tracking, trace } = entry.value as JobRecord
-    const puts = records.enqueue(storedIdOf(id), dueMs, { data, attempts: 0, tracking, trace }, wallClockMs)
-    const request = { if: [{ key, revision: entry.revision }], then: [{ delete: key }, ...puts] }
-    return (await this.#kv.txn(request, options)).succeeded
+    const storedId = checkedId(id)
+    const options = checkOptions(queueShapes.retryJob, rawOptions)
+    return this.#changes.retry(storedId, dueOf(options, this.#runtime), options)
   }
 
   /** Deletes a dead-lettered job. Resolves to false if there is no such job. */
   async forget(id: string, options?: WaitOptions): Promise<boolean> {
-    checkArgument('id', id, string)
-    return (await this.#kv.delete(this.#records.failedPrefix + storedIdOf(id), options)).deleted
+    return (await this.#kv.delete(this.#records.failedKey(checkedId(id)), options)).deleted
   }
 }
 
 publicMethods(Queue.prototype, { subject: 'queue' })
+
+/** Returns the stored id for the id that a caller has given. */
+function checkedId(id: string): string {
+  checkArgument('id', id, string)
+  return storedIdOf(id)
+}
 
 /** Returns the default `onError`, which emits a process warning unless the message repeats the previous one. */
 function warningEmitter(queue: string): (error: unknown) => void {

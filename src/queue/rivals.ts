@@ -28,15 +28,17 @@ export class Rivals {
     this.#seed = fnv1aOfLatin1(this.#workerId, 0, idLength)
   }
 
-  /** Returns a value that no other claim has. */
-  newNonce(): Buffer {
-    return Buffer.from(`${this.#workerId} ${++this.#claims}`)
+  /** Returns a text that no other claim begins with. */
+  newNonce(): string {
+    return `${this.#workerId} ${++this.#claims}`
   }
 
-  /** A renewed claim has an empty value, so a worker that is busy with long jobs gets no share. */
-  onClaimSeen(nonce: Uint8Array): void {
-    const seed = fnv1aOfLatin1(toLatin1(nonce), 0, idLength)
-    if (nonce.length > idLength && seed !== this.#seed) this.#seenAtMs.set(seed, this.#runtime.nowMs())
+  /** A renewed claim has no nonce, so a worker that is busy with long jobs gets no share. */
+  onClaimSeen(value: Uint8Array): void {
+    const text = toLatin1(value)
+    const seed = fnv1aOfLatin1(text, 0, idLength)
+    const hasNonce = text.indexOf(' ') === idLength
+    if (hasNonce && seed !== this.#seed) this.#seenAtMs.set(seed, this.#runtime.nowMs())
   }
 
   onClaimLost(): void {

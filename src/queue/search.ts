@@ -10,6 +10,7 @@ import { isTransient } from '../base/retry.js'
 import type { KeyLike, KeyValue } from '../kv/kv.js'
 import type { Partition } from '../kv/partitions.js'
 import { getEach } from '../kv/partitions.js'
+import { dueAgain, isDue } from './due.js'
 import { nextStart, readPage } from './pages.js'
 import { type JobKey, parkedPriority, type QueueRecords } from './records.js'
 import type { Rivals } from './rivals.js'
@@ -30,7 +31,7 @@ export interface SearchRequest {
   readonly rivals: Rivals
   readonly partition: Partition
   readonly wallClockMs: number
-  /** The number of new jobs to collect, for plain and for tracked jobs each. */
+  /** The number of new jobs to collect, for plain, tracked and grouped jobs each. */
   readonly limit: number
   /** Whether to look for interrupted jobs too, which reads the claims of the running ones. */
   readonly isSweep: boolean
@@ -60,7 +61,7 @@ export async function searchPartition(request: SearchRequest): Promise<SearchRes
   const nextDueMs = Number.POSITIVE_INFINITY
   const result: SearchResult = { candidates: [], cutoffs: [], nextDueMs, hasLargeValues: false }
   const started: Candidate[] = []
-  await Promise.all(request.records.jobPrefixes.map((prefix) => searchRange(request, prefix, result, started)))
+  await Promise.all(request.records.lanePrefixes.map((prefix) => searchRange(request, prefix, result, started)))
   if (request.isSweep && started.length > 0) result.candidates.push(...(await unclaimedOf(request, started)))
   return result
 }
@@ -71,8 +72,9 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
   let collected = 0
   /** Returns whether enough jobs have been collected. */
   const collect = (job: JobKey, entry: KeyValue): boolean => {
-    if (job.dueMs > wallClockMs) result.nextDueMs = Math.min(result.nextDueMs, job.dueMs)
-    if (job.dueMs > wallClockMs || isExcluded(job.key)) return false
+    const isDelayed = !isDue(job, wallClockMs)
+    if (isDelayed) result.nextDueMs = Math.min(result.nextDueMs, job.dueMs)
+    if (isDelayed || isExcluded(job.key)) return false
     const found = entry.version > 1 ? started : result.candidates
     found.push(candidateOf(job, partition.id, entry))
     return entry.version === 1 && ++collected >= limit
@@ -90,7 +92,7 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
     const stop = jobs.findIndex((job, index) => isToPromote(job) || collect(job, page.entries[index]!))
     const [job, entry] = [jobs.at(stop), page.entries[stop] ?? page.last]
     if (job === undefined || entry === undefined) return
-    if (stop < 0 && job.dueMs <= wallClockMs) {
+    if (stop < 0 && isDue(job, wallClockMs)) {
       gte = nextStart(entry)
       pageEntries = fullEntries
       continue
@@ -98,15 +100,15 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
     if (isToPromote(job)) for (const left of await promote(request, job, result)) collect(jobOf(records, left), left)
     else if (stop >= 0) {
       result.cutoffs.push(job)
-      if (job.hasOwnRetries) return
-      // The second lane of this priority may have older jobs.
-      lt = records.priorityPrefix(job.priority + 1)
+      if (job.isInSecondLane) return
+      // Another lane of this priority may have older jobs.
+      lt = records.priorityPrefix(job.kind === 'placed' ? records.grouped : records.ungrouped, job.priority + 1)
       collected = 0
     }
     if (isPlain) return
     gte = nextStart(entry, records.endOfLane(job))
     // Delayed jobs that 0.2.0 stored are not parked, so there may be many short lanes.
-    pageEntries = stop < 0 && jobs[0]!.priority !== job.priority ? 2 * pageEntries : firstPageEntries
+    pageEntries = stop < 0 && jobs[0]!.lane !== job.lane ? 2 * pageEntries : firstPageEntries
   }
 }
 
@@ -125,9 +127,10 @@ async function promote(request: SearchRequest, first: JobKey, result: SearchResu
   const staying: KeyValue[] = []
   const moves = due.entries.map(async (entry) => {
     if (records.isStarted(entry)) return void staying.push(entry)
-    const { key, id, dueMs } = jobOf(records, entry)
+    const job = jobOf(records, entry)
+    const { key, id } = job
     try {
-      const then = [{ delete: key }, ...records.enqueue(id, dueMs, records.decode(entry), wallClockMs)]
+      const then = [{ delete: key }, ...records.enqueue(id, dueAgain(job), records.decode(entry))]
       await records.kv.txn({ if: [{ key, revision: entry.revision }], then }, { signal })
       if (due.last !== undefined) result.nextDueMs = wallClockMs
     } catch (error) {
@@ -144,20 +147,22 @@ function jobOf(records: QueueRecords, { key }: KeyValue): JobKey {
 }
 
 export function candidateOf(job: JobKey, partition: number, stored: KeyValue): Candidate {
-  const { key, id, priority, hasOwnRetries, dueMs } = job
+  const { key, id, kind, lane, priority, isInSecondLane, dueMs, rank } = job
   const { version, revision, value } = stored
   const entry = value.length > 0 && value.length <= maxKeptValueBytes ? stored : undefined
-  return { key, id, priority, hasOwnRetries, dueMs, partition, version, revision, entry, affinity: undefined }
+  const affinity = undefined
+  return { key, id, kind, lane, priority, isInSecondLane, dueMs, rank, partition, version, revision, entry, affinity }
 }
 
 /** The claim of a job that has just ended is gone too, so the job is read again after the claims. */
 async function unclaimedOf(request: SearchRequest, started: readonly Candidate[]): Promise<Candidate[]> {
   const { records, rivals, partition, signal } = request
   const claimed = new Set<string>()
-  for await (const { key, value } of partition.scan({ prefix: records.claimPrefix, signal })) {
-    claimed.add(asBuffer(key).toString().slice(records.claimPrefix.length))
-    rivals.onClaimSeen(value)
-  }
+  for (const prefix of new Set(started.map(({ kind }) => records[kind === 'placed' ? 'grouped' : 'ungrouped'].claims)))
+    for await (const { key, value } of partition.scan({ prefix, signal })) {
+      claimed.add(asBuffer(key).toString().slice(prefix.length))
+      rivals.onClaimSeen(value)
+    }
   const unclaimed = started.filter(({ id }) => !claimed.has(id))
   const keys = unclaimed.map(({ key }) => key)
   const jobs = await getEach(records.kv, keys, { signal })

@@ -1,13 +1,13 @@
 /** The public types of `quorate/queue`: options, jobs, and what a job handler receives. */
 import type { Runtime } from '../base/runtime.js'
 import type { Fence, FenceOptions, WaitOptions } from '../kv/kv.js'
-import type { Transaction } from '../kv/transaction.js'
+import type { Transaction, TransactionFunction } from '../kv/transaction.js'
 
 /** The options of `new Queue()`. */
 export interface QueueOptions {
   /**
    * How many times a job may fail before it is dead-lettered (see `Queue.failed`). Like the two delays of retries, it is
-   * applied by this object's workers, to the jobs that have none of their own. Default: 10.
+   * stored with the jobs that this object adds. Its workers apply it to the jobs that have none. Default: 10.
    */
   readonly maxAttempts?: number | undefined
   /**
@@ -15,14 +15,18 @@ export interface QueueOptions {
    * workers dead-letter the job. They do not count against `maxAttempts`. At least 3. Default: 5.
    */
   readonly maxCrashes?: number | undefined
-  /** The delay before the first retry, in milliseconds. It doubles with each further failure. Default: 1000. */
+  /**
+   * The delay before the first retry, in milliseconds. It doubles with each further failure, and each delay is shortened
+   * at random by up to a half. Default: 1000.
+   */
   readonly retryAfterMs?: number | undefined
   /** The longest delay between two attempts, in milliseconds. Default: one hour. */
   readonly maxRetryAfterMs?: number | undefined
   /**
    * The maximum number of jobs that are waiting or running. If it is given without `maxDelayedJobs`, it includes the
    * delayed jobs. When it is reached, `add` rejects with `OverloadedError`. The limit is approximate, because the jobs
-   * are counted only periodically. Default: 100,000.
+   * are counted only periodically. It applies to each job group by itself, and to the other jobs together.
+   * Default: 100,000.
    */
   readonly maxJobs?: number | undefined
   /** A separate limit for the jobs that are not due yet. Default: 10,000,000, unless `maxJobs` is given. */
@@ -70,6 +74,12 @@ export interface AddOptions extends DueOptions, ChangeJobOptions {
    */
   readonly id?: string | undefined
   /**
+   * The job's group, such as a tenant: 1 to 200 characters without braces. The jobs of a group start in the order in
+   * which they were added, by default one at a time. The id of such a job is `GROUP{}ID`, so `id` need be unique only in
+   * its group. It cannot be combined with `priority`, `delayMs`, `runAt`, `replace` or `near`. Default: no group.
+   */
+  readonly group?: string | undefined
+  /**
    * Whether the job replaces the one with its `id`, in whatever state that is. A running job is cancelled. The new job
    * inherits nothing from the old one. Default: false.
    */
@@ -91,19 +101,33 @@ export interface AddOptions extends DueOptions, ChangeJobOptions {
    * `txn`. Default: a random shard.
    */
   readonly near?: string | undefined
-  /** How many times this job may fail before it is dead-lettered. Default: the `maxAttempts` of the worker's queue. */
+  /** How many times this job may fail before it is dead-lettered. Default: the `maxAttempts` of the queue. */
   readonly maxAttempts?: number | undefined
-  /** The delay before this job's first retry, in milliseconds. Default: the `retryAfterMs` of the worker's queue. */
+  /** The delay before this job's first retry, in milliseconds. Default: the `retryAfterMs` of the queue. */
   readonly retryAfterMs?: number | undefined
   /**
-   * The longest delay between two attempts of this job, in milliseconds. Default: the `maxRetryAfterMs` of the worker's
+   * The longest delay between two attempts of this job, in milliseconds. Default: the `maxRetryAfterMs` of the
    * queue, or the job's `retryAfterMs` if that is longer.
    */
   readonly maxRetryAfterMs?: number | undefined
 }
 
 /** The options of `Queue.retry`. A `fence` must be in the job's shard. */
-export interface RetryJobOptions extends DueOptions, FenceOptions {}
+export interface RetryJobOptions extends DueOptions, FenceOptions {
+  /**
+   * Also accepts a running job: its signal aborts, its `guard` no longer holds, and it returns to the queue without using
+   * up an attempt. Default: false.
+   */
+  readonly interrupt?: boolean | undefined
+}
+
+/** The occurrence of a schedule for which a job was added. */
+export interface Occurrence {
+  /** The id of the schedule. */
+  readonly schedule: string
+  /** The time of the occurrence, in milliseconds since the Unix epoch. The job may start much later. */
+  readonly atMs: number
+}
 
 /** A job, as its handler receives it. */
 export interface Job<Data> {
@@ -113,14 +137,18 @@ export interface Job<Data> {
   readonly data: Data
   /** The number of this attempt, starting at 1. It includes attempts that did not count against `maxAttempts`. */
   readonly attempt: number
+  /** The job's group, if it has one. */
+  readonly group?: string
+  /** Present if a schedule has added the job. */
+  readonly occurrence?: Occurrence
 }
 
 /** The second argument of a job handler. */
 export interface JobScope {
   /**
    * Aborts when the handler should stop. The code of the reason is `LEASE_LOST` if the worker could not renew its
-   * claim, `QUEUE_JOB_CANCELLED`, `QUEUE_JOB_TIMEOUT`, or `CLOSED` if the worker was closed without waiting for the
-   * job.
+   * claim, `QUEUE_JOB_CANCELLED` if the job was cancelled or interrupted, `QUEUE_JOB_TIMEOUT`, or `CLOSED` if the
+   * worker was closed without waiting for the job.
    */
   readonly signal: AbortSignal
   /**
@@ -128,6 +156,18 @@ export interface JobScope {
    * attempt has ended, or the job was cancelled or claimed by another worker.
    */
   readonly guard: Fence
+  /**
+   * Runs a transaction that also completes the job, so its writes and the jobs that it adds take effect exactly once.
+   * What the function returns is the job's result. Like any transaction's function, it may run several times.
+   *
+   * If the call rejects, the attempt fails, even if the handler catches the error, unless a further call succeeds.
+   *
+   * @throws ConditionFailedError `FENCED` if the job was cancelled, has timed out or has another worker.
+   * @throws InvalidArgumentError if another call is pending or has succeeded. Otherwise it rejects as `transaction` does.
+   * @example
+   * const worker = mails.work((job, { complete }) => complete((tx) => tx.put(`sent/${job.data.to}`, job.id)))
+   */
+  readonly complete: <Result>(run: TransactionFunction<Result>, options?: WaitOptions) => Promise<Result>
 }
 
 /** A dead-lettered job: one that has used up its attempts. */
@@ -140,8 +180,9 @@ export interface FailedJob<Data> extends Job<Data> {
 
 /**
  * The state of a job:
- * - `waiting`: it is due, and no worker has claimed it.
- * - `delayed`: it is not due yet, because of `delayMs`, `runAt` or the backoff after a failure.
+ * - `waiting`: it is due, and no worker has claimed it. This includes a job that waits for others of its group.
+ * - `delayed`: it is not due yet, because of `delayMs`, `runAt`, the backoff after a failure, `RetryLater` or the rate
+ *   of its group.
  * - `running`: a worker has claimed it.
  * - `failed`: it is dead-lettered.
  * - `completed`: it has succeeded, and its result is still kept.
@@ -162,6 +203,14 @@ export interface JobInfo<Data = unknown, Result = unknown> {
   readonly priority?: number
   /** When a job that is in the queue became or becomes due. */
   readonly dueMs?: number
+  /** The job's group, if it has one. */
+  readonly group?: string
+  /** Present if a schedule has added the job, until it has completed. */
+  readonly occurrence?: Occurrence
+  /** When the attempt of a running job has started, by the clock of its worker. */
+  readonly startedMs?: number
+  /** The process in which the job is running: its node's id, if any, its host name and its process id. */
+  readonly worker?: string
   /** The error message of the last failed attempt, followed by those of its causes. */
   readonly error?: string
   /** The stack, cause and properties of the value that the last failed attempt threw. */
@@ -176,8 +225,32 @@ export interface JobInfo<Data = unknown, Result = unknown> {
 export interface ListJobsOptions extends WaitOptions {
   /** Lists only the jobs in this state. Default: all. */
   readonly state?: JobState | undefined
+  /** Lists only the jobs of this group. Default: all. */
+  readonly group?: string | undefined
   /** The maximum number of jobs. Default: no limit. */
   readonly limit?: number | undefined
+}
+
+/** The options of `Queue.page`. */
+export interface PageJobsOptions extends Omit<ListJobsOptions, 'limit'> {
+  /** The maximum number of jobs, from 1 to 1000. Default: 100. */
+  readonly limit?: number | undefined
+  /** The `next` of the previous page, which must have the same `state` and `group`. Default: the first page. */
+  readonly cursor?: string | null | undefined
+}
+
+/** A page of jobs, as `Queue.page` returns it. */
+export interface JobPage<Data = unknown, Result = unknown> {
+  /** The jobs of the page. */
+  readonly jobs: JobInfo<Data, Result>[]
+  /** The cursor of the following page, or undefined if this is the last page. */
+  readonly next: string | undefined
+}
+
+/** The options of `Queue.configuration`. */
+export interface ConfigurationOptions extends WaitOptions {
+  /** Reads the overrides of this job group. Default: the settings of the whole queue. */
+  readonly group?: string | undefined
 }
 
 /** The number of jobs in each state. */
@@ -192,12 +265,16 @@ export interface JobCounts {
   readonly failed: number
   /** How long the oldest waiting job has been due, in milliseconds; 0 if none is waiting. */
   readonly oldestWaitingMs: number
+  /** How long ago the oldest running attempt has started, in milliseconds; 0 if none is running. */
+  readonly oldestRunningMs: number
 }
 
 /** A queue with its numbers of jobs, as `listQueues` returns it. */
 export interface QueueSummary extends JobCounts {
   /** The name of the queue. */
   readonly name: string
+  /** Whether the whole queue is paused. */
+  readonly paused: boolean
 }
 
 /** The options of `Queue.work`. */
@@ -207,7 +284,7 @@ export interface WorkOptions {
   /**
    * Called with errors that keep the worker from processing a job and are not transient, such as missing permissions
    * or an unreadable job record, and with a LeaseLostError when the worker has lost a job. It is not called with errors
-   * that the job handler throws. The worker keeps running.
+   * that the job handler throws, which are logged, unless it has already completed its job. The worker keeps running.
    * Default: emit a process warning, unless the message is the same as the previous one.
    */
   readonly onError?: ((error: unknown) => void) | undefined

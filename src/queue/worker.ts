@@ -7,50 +7,58 @@
  * 2. An attempt counts against `maxAttempts` if its handler fails or times out, and against `maxCrashes` if it ends
  *    without an outcome. A suspect waits for its turn (suspects.ts) without a slot or a claim, so it delays no other job.
  * 3. A worker without jobs writes nothing.
- * 4. Each attempt starts in an empty asynchronous context, so it inherits nothing from a caller or another job.
+ * 4. The limits of the whole queue are conditions on taking a slot (limits/throttle.ts).
  */
 
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { detached } from '../base/detached.js'
-import { ClosedError, InvalidArgumentError, NoSpaceError } from '../base/errors.js'
+import { ClosedError, InvalidArgumentError, LeaseLostError, NoSpaceError } from '../base/errors.js'
 import { waitShape } from '../base/options/option-kinds.js'
-import { checkFinished, checkOptions } from '../base/options/options.js'
+import { checkOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { ownWatch, workOf } from '../base/store-work.js'
-import { tracing } from '../base/tracing.js'
 import { pause, waitAtMost } from '../base/waiting.js'
-import type { WaitOptions } from '../kv/kv.js'
-import { type Claim, type ClaimContext, claimJob, retryDelayMs, settleJob } from './claim.js'
-import { failureOf, jobError } from './errors.js'
-import { JobFinder, pollIntervalMs } from './finder.js'
-import { decodeUnclaimed, type Outcome } from './outcomes.js'
-import { publicIdOf } from './records.js'
+import type { WaitOptions, WatchPut } from '../kv/kv.js'
+import { Attempt, type Handler } from './attempt.js'
+import { logAttempt, openAttemptLog } from './attempt-log.js'
+import { Claim, type ClaimContext, claimJob, releaseTimeoutMs, retryDelayMs } from './claim.js'
+import { JobFinder, pollIntervalMs, whenReady } from './finder.js'
+import type { GroupContext } from './groups/group-change.js'
+import { GroupStarts, type TooEarly } from './groups/group-starts.js'
+import type { GroupWriter } from './groups/group-writer.js'
+import { publicIdOf } from './ids.js'
+import { Throttle } from './limits/throttle.js'
+import type { Settings } from './options.js'
+import { OutcomeWriter } from './outcome-writer.js'
+import { decodeUnclaimed, noOutcome, type Outcome, Outcomes } from './outcomes.js'
+import type { JobKey, JobRecord } from './records.js'
 import { Rivals } from './rivals.js'
+import { Scheduler, type SchedulerOptions } from './schedules/scheduler.js'
 import type { Candidate } from './search.js'
 import { suspectCrashes, suspectsOf } from './suspects.js'
-import type { Job, JobScope } from './types.js'
 import { WriteBatcher } from './write-batcher.js'
 
-export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'rivals' | 'batcher' | 'report'> {
-  readonly run: (job: Job<unknown>, scope: JobScope) => unknown
+export interface WorkerContext extends GroupContext {
+  readonly settings: Settings
+  readonly groups: GroupWriter
+  readonly addScheduled: SchedulerOptions['add']
+  readonly run: Handler
   readonly onError: (error: unknown) => void
 }
 
 const maxStallMs = 1000
-const releaseTimeoutMs = 2000
 
 /** A job that the worker is claiming, running or finishing. */
 interface Task {
   done?: Promise<void>
   claim?: Claim
   hasSlot?: boolean
+  attempt?: Attempt
   /** Set if the job is a suspect whose turn has come. */
   endTurn?: () => void
-  /** Ends the wait for a slot or for the handler. */
-  abandon?: () => void
 }
 
 /** A worker, as returned by `queue.work()`. It runs until it is closed or its store is closed. */
@@ -59,15 +67,19 @@ export class QueueWorker implements AsyncDisposable {
   readonly #concurrency: number
   readonly #closing = sharedController()
   readonly #finder: JobFinder
+  readonly #throttle: Throttle
+  readonly #scheduler: Scheduler
+  /** Resolves when the worker has stopped, has ended its jobs, and has returned its permits. */
+  readonly #ended = Promise.withResolvers<void>()
   /** By the key of the job. */
   readonly #tasks = new Map<string, Task>()
-  /** The tasks that have given up their slot, and need one again. Each function takes it. */
-  readonly #resumable = new Set<() => void>()
+  /** The tasks that have given up their slot, and need one again. Each function ends the wait. */
+  readonly #resumable = new Map<Task, () => void>()
   #usedSlots = 0
 
   /** @internal */
   constructor(context: WorkerContext, concurrency: number, signal?: AbortSignal) {
-    const { records, runtime, onError } = context
+    const { records, runtime, settings, configuration, groups, addScheduled: add } = context
     const closing = this.#closing.signal
     const [rivals, batcher] = [new Rivals(runtime), new WriteBatcher(records.kv, runtime)]
     this.#context = {
@@ -75,24 +87,31 @@ export class QueueWorker implements AsyncDisposable {
       closing,
       rivals,
       batcher,
-      report: (error) => notify(() => detached(() => onError(error))),
+      outcomes: new Outcomes(records, runtime, settings),
+      groupStarts: new GroupStarts(context, groups, batcher),
+      outcomeWriter: new OutcomeWriter(records, runtime, groups, batcher),
+      report: (error) => notify(() => detached(() => context.onError(error))),
     }
     this.#concurrency = concurrency
-    this.#finder = new JobFinder({
-      records,
-      runtime,
-      rivals,
-      concurrency,
-      signal: closing,
-      onChange: this.#dispatch,
-      held: this.#tasks,
-      onError: (error) => this.#handleError(error),
-    })
+    const onError = (error: unknown) => this.#handleError(error)
+    const parts = { records, runtime, concurrency, onChange: this.#dispatch, onError }
+    this.#throttle = new Throttle({ ...parts, configuration, leaseMs: settings.leaseMs, onLost: this.#losePermits })
+    const mayTake = () => this.#throttle.tryTake(false)
+    this.#finder = new JobFinder({ ...parts, rivals, signal: closing, held: this.#tasks, mayTake })
+    this.#scheduler = new Scheduler({ records, runtime, signal: closing, add, onError })
     const work = workOf(records.kv)
+    const closeLog = openAttemptLog(records.kv, records.name)
     work.workers.add(this)
-    whenAborted(closing, () => inBackground(this.runningJobs().then(() => work.workers.delete(this))))
+    const end = async () => {
+      await this.runningJobs()
+      closeLog()
+      await this.#throttle.close()
+      work.workers.delete(this)
+      this.#ended.resolve()
+    }
+    whenAborted(closing, () => inBackground(end()))
     if (signal?.aborted || !work.allowsWorkers) this.#stop()
-    inBackground(this.#watchCancellations())
+    inBackground(this.#watchControls())
     this.#dispatch()
     if (signal === undefined || signal.aborted) return
     const stop = linkSignals([signal, closing])
@@ -118,18 +137,14 @@ export class QueueWorker implements AsyncDisposable {
     // A simulated process may be killed before it cancels the real timer.
     const cancelKeepAlive = runtime === systemRuntime ? keepProcessAlive() : () => {}
     this.#stop()
-    const finished = this.runningJobs()
+    const finished = this.#ended.promise.then(() => true)
     const waiting = linkSignals([signal])
     const deadline = pause(runtime, timeoutMs, waiting.signal).catch(() => {})
     const isCutShort = (await Promise.race([finished, deadline])) === undefined
     // This cancels the timer and releases the link.
     waiting.abort()
     if (isCutShort) {
-      for (const task of this.#tasks.values()) {
-        task.claim?.abort(closing.reason)
-        task.abandon?.()
-        this.#freeSlot(task)
-      }
+      for (const task of this.#tasks.values()) this.#abandon(task, closing.reason)
       // If the store is unreachable, the claims expire on their own.
       await waitAtMost(runtime, releaseTimeoutMs, finished)
     }
@@ -148,6 +163,26 @@ export class QueueWorker implements AsyncDisposable {
 
   #stop(): void {
     this.#closing.abort(new ClosedError('The queue worker is closed'))
+    for (const endWait of this.#resumable.values()) endWait()
+    this.#resumable.clear()
+  }
+
+  /** Returns a task's job to the queue, without waiting for its handler. */
+  #abandon(task: Task, reason: unknown): void {
+    task.claim?.abort(reason)
+    task.attempt?.abandon()
+    this.#freeSlot(task)
+  }
+
+  readonly #losePermits = (): void => {
+    const { records, settings, report } = this.#context
+    const tasks = [...this.#tasks.values()].filter(({ hasSlot }) => hasSlot)
+    if (tasks.length === 0) return
+    const error = new LeaseLostError(
+      `A worker of queue "${records.name}" has returned its jobs, because it could not renew its share of the queue's \`concurrency\` within \`leaseMs\` (${settings.leaseMs} ms): the event loop was blocked, or the store was unreachable`,
+    )
+    for (const task of tasks) this.#abandon(task, error)
+    report(error)
   }
 
   /** Passes an error to `onError`, unless it is expected or transient. Returns how long to wait before trying again. */
@@ -158,17 +193,24 @@ export class QueueWorker implements AsyncDisposable {
     return pollIntervalMs
   }
 
-  /** Aborts the jobs that are cancelled while they run. The watch also keeps the process alive. */
-  async #watchCancellations(): Promise<void> {
+  /** Follows cancellations, settings, permits and schedules, whose keys begin alike. It also keeps the process alive. */
+  async #watchControls(): Promise<void> {
     const { records, runtime, closing: signal } = this.#context
+    const refresh = () => {
+      if (signal.aborted) return
+      this.#throttle.refresh()
+      this.#scheduler.refresh()
+    }
     while (!signal.aborted) {
       try {
-        for await (const event of ownWatch(records.kv.watch({ prefix: records.cancelledPrefix, signal }))) {
-          if (event.type !== 'put') continue
-          const { key, value: revision } = records.json.decode(event)
-          for (const { claim } of this.#tasks.values())
-            if (claim && claim.guard.revision === revision && key === records.cancelledPrefix + claim.job.id)
-              claim.cancel()
+        const watch = ownWatch(records.kv.watch({ prefix: `${records.prefix}c`, signal }))
+        whenReady(runtime, watch, refresh)
+        for await (const event of watch) {
+          if (event.type === 'bookmark') continue
+          const key = Buffer.from(event.key).toString()
+          if (event.type === 'put' && key.startsWith(records.cancelledPrefix)) this.#onCancelled(event)
+          this.#throttle.onEvent(key)
+          this.#scheduler.onEvent(key, event)
         }
       } catch (error) {
         // A search reports any other error, and the next renewal of a claim notices a missed cancellation.
@@ -176,20 +218,29 @@ export class QueueWorker implements AsyncDisposable {
       }
       // A watch may end because its store has closed. The search notices that and stops the worker.
       this.#finder.sweep()
+      refresh()
       await pause(runtime, pollIntervalMs, signal).catch(() => {})
     }
   }
 
+  #onCancelled(event: WatchPut): void {
+    const { records } = this.#context
+    const { key, value: revision } = records.json.decode(event)
+    for (const { claim } of this.#tasks.values())
+      if (claim && claim.guard.revision === revision && key === records.cancelledPrefix + claim.job.id) claim.cancel()
+  }
+
   /** Starts as many jobs as possible. */
   readonly #dispatch = (): void => {
-    while (this.#usedSlots < this.#concurrency) {
-      const [resume] = this.#resumable
-      if (resume !== undefined) {
-        this.#resumable.delete(resume)
-        resume()
-        continue
-      }
-      const candidate = this.#closing.signal.aborted ? undefined : this.#finder.next()
+    for (const [task, endWait] of this.#resumable) {
+      if (this.#usedSlots >= this.#concurrency) return
+      if (!this.#throttle.tryTake(task.claim !== undefined)) continue
+      this.#resumable.delete(task)
+      this.#takeSlot(task)
+      endWait()
+    }
+    while (this.#usedSlots < this.#concurrency && !this.#closing.signal.aborted) {
+      const candidate = this.#finder.next()
       if (candidate === undefined) return
       const task: Task = {}
       this.#tasks.set(candidate.key, task)
@@ -207,6 +258,7 @@ export class QueueWorker implements AsyncDisposable {
     if (!task.hasSlot) return
     task.hasSlot = false
     this.#usedSlots--
+    this.#throttle.release(task.attempt !== undefined)
     this.#dispatch()
   }
 
@@ -214,9 +266,7 @@ export class QueueWorker implements AsyncDisposable {
   async #regainSlot(task: Task): Promise<void> {
     if (this.#closing.signal.aborted) return
     await new Promise<void>((resolve) => {
-      const resume = () => resolve(this.#takeSlot(task))
-      this.#resumable.add(resume)
-      task.abandon = () => resolve(void this.#resumable.delete(resume))
+      this.#resumable.set(task, resolve)
       this.#dispatch()
     })
   }
@@ -227,14 +277,9 @@ export class QueueWorker implements AsyncDisposable {
       const claim = await this.#claim(task, candidate)
       // Searches have skipped a suspect for as long as it waited.
       isAvailableAgain = task.endTurn !== undefined
-      if (claim === null) return this.#context.rivals.onClaimLost()
-      task.claim = claim
-      if (!task.hasSlot) await this.#regainSlot(task)
-      const finished = claim.finish(await this.#run(task, claim))
-      this.#freeSlot(task)
-      // A suspect keeps its turn until its outcome is durable, or the next suspect's crash would count against it.
-      if (task.endTurn !== undefined) await waitAtMost(this.#context.runtime, maxStallMs, finished).then(task.endTurn)
-      isAvailableAgain = !(await finished) || claim.isAborted
+      if (claim instanceof Claim) isAvailableAgain = !(await this.#run(task, claim)) || claim.isAborted
+      else if (claim === null) this.#context.rivals.onClaimLost()
+      else this.#finder.snooze(candidate, claim.waitMs)
     } catch (error) {
       this.#finder.postpone(candidate.key, this.#handleError(error))
       if (error instanceof NoSpaceError) this.#awaitSpace(candidate)
@@ -246,6 +291,34 @@ export class QueueWorker implements AsyncDisposable {
     }
   }
 
+  /** Runs a claimed job, and resolves to whether its outcome is known to be recorded. */
+  async #run(task: Task, claim: Claim): Promise<boolean> {
+    const context = this.#context
+    const { job, record } = claim
+    task.claim = claim
+    if (!task.hasSlot) await this.#regainSlot(task)
+    if (task.hasSlot && !claim.isAborted) task.attempt = new Attempt(context, claim, context.run)
+    const { attempt } = task
+    const outcome = await (attempt?.outcome ?? context.outcomes.released(job, record))
+    const finished = claim.finish(outcome, attempt?.isRunning === true)
+    this.#freeSlot(task)
+    // A suspect keeps its turn until its outcome is durable, or the next suspect's crash would count against it.
+    if (task.endTurn !== undefined) await waitAtMost(context.runtime, maxStallMs, finished).then(task.endTurn)
+    const isRecorded = await finished
+    if (attempt !== undefined)
+      this.#log(job, record, claim.isCompleted ? { kind: 'completed' } : isRecorded ? outcome : noOutcome)
+    if (!claim.mayHoldGroup) return isRecorded
+    if (attempt?.isRunning) inBackground(attempt.ended.then(() => claim.releaseGroup()))
+    else await claim.releaseGroup()
+    return isRecorded
+  }
+
+  #log({ id }: JobKey, { attempts: attempt }: JobRecord, ending: Omit<Outcome, 'alternatives'>): void {
+    const { records, runtime } = this.#context
+    const { kind: outcome, error, retryInMs } = ending
+    logAttempt(records.kv, runtime, { queue: records.name, id: publicIdOf(id), attempt, outcome, error, retryInMs })
+  }
+
   /** Avoids a partition for a while. The claims on its other jobs would be refused too, and each refusal is a write. */
   #awaitSpace({ partition }: Candidate): void {
     const { runtime, closing } = this.#context
@@ -253,16 +326,19 @@ export class QueueWorker implements AsyncDisposable {
   }
 
   /** Resolves to null if another worker was faster, or if the job must not start again and is dead-lettered now. */
-  async #claim(task: Task, candidate: Candidate): Promise<Claim | null> {
+  async #claim(task: Task, candidate: Candidate): Promise<Claim | TooEarly | null> {
     const context = this.#context
-    const { records, runtime, settings, outcomes, closing: signal } = context
+    const { records, runtime, settings, outcomes, outcomeWriter, closing: signal } = context
     const entry =
       candidate.entry ?? (await this.#awaitStore(task, candidate, records.kv.get(candidate.key, { signal })))
     if (entry?.revision !== candidate.revision) return null
     const record = decodeUnclaimed(records, entry)
     const outcome = outcomes.exhausted(candidate, record)
-    if (outcome !== null)
-      return this.#awaitStore(task, candidate, settleJob(context, candidate, outcome)).then(() => null)
+    if (outcome !== null) {
+      const settling = outcomeWriter.settle(candidate, record, outcome.alternatives)
+      if (await this.#awaitStore(task, candidate, settling)) this.#log(candidate, record, outcome)
+      return null
+    }
     const { crashes = 0 } = record
     if (crashes >= suspectCrashes) {
       // `#dispatch` is still running, and would recurse for each suspect.
@@ -290,47 +366,6 @@ export class QueueWorker implements AsyncDisposable {
       cancel()
       unblock?.()
     }
-  }
-
-  /** Calls the handler, and resolves to the outcome when it settles, times out or is abandoned. */
-  async #run(task: Task, claim: Claim): Promise<Outcome> {
-    const { records, runtime, settings, outcomes, run } = this.#context
-    const { job, record, guard } = claim
-    if (!task.hasSlot || claim.isAborted) return outcomes.released(job, record)
-    const scope = {
-      guard,
-      get signal() {
-        return claim.signal
-      },
-    }
-    const timeoutMs = record.tracking?.jobTimeoutMs ?? settings.jobTimeoutMs
-    const [id, attempt] = [publicIdOf(job.id), record.attempts]
-    const span = tracing.tracer?.startQueueAttempt({ queue: records.name, id, attempt, headers: record.trace })
-    let cancelTimeout = () => {}
-    const outcome = await new Promise<Outcome>((resolve) => {
-      const fail = (error: unknown) => resolve(outcomes.failed(job, record, failureOf(error)))
-      const release = () => resolve(outcomes.released(job, record))
-      task.abandon = release
-      if (Number.isFinite(timeoutMs))
-        cancelTimeout = runtime.schedule(timeoutMs, () => {
-          const error = jobError('QUEUE_JOB_TIMEOUT', `${claim.description} took longer than ${timeoutMs} ms`)
-          span?.fail(error)
-          claim.abort(error)
-          fail(error.message)
-        })
-      // The record is written again after a failure, so the handler must not be able to change its data.
-      const handler = async () =>
-        checkFinished(await run({ id, data: structuredClone(record.data), attempt }, scope), 'The handler')
-      const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
-      handled.then(
-        (result) => resolve(outcomes.completed(job, record, result)),
-        // After the loss of the claim, the rejection is probably the response to the signal.
-        (error: unknown) => (claim.isCutOff ? release() : claim.isLost ? resolve([]) : fail(error)),
-      )
-    })
-    span?.end()
-    cancelTimeout()
-    return outcome
   }
 }
 

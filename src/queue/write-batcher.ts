@@ -80,4 +80,8 @@ export class WriteBatcher {
   }
 }
 
+/** Returns the size of the values that the operations write. */
+export const bytesOf = (operations: readonly BatchOperation[]): number =>
+  operations.reduce((sum, operation) => sum + ('put' in operation ? operation.value.length : 0), 0)
+
 const isLarge = (operation: BatchOperation): boolean => 'put' in operation && operation.value.length > maxValueBytes

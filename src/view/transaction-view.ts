@@ -111,6 +111,10 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
     return (await this.#attempt.getManyForWrite([this.#format.keyOf(key)]))[0]
   }
 
+  scanForWrite(options: TransactionScanOptions): AsyncIterable<KeyValue> {
+    return this.#attempt.scanForWrite(options)
+  }
+
   #keyToWrite(key: Key): KeyLike {
     const own = this.#format.keyOf(key)
     if (this.#set !== undefined) track(this.#attempt, this.#set, own)

@@ -13,6 +13,7 @@ import type {
   WatchDelete,
   WatchOptions,
 } from '../kv/kv.js'
+import type { TransactionScanOptions } from '../kv/transaction.js'
 
 /**
  * Converts the values of a view to and from bytes. An error thrown by `decode` becomes the `cause` of an
@@ -297,4 +298,6 @@ export interface TransactionView<Value, Key = string, Indexes = unknown, Input =
   include<Result>(work: Promise<Result>): Promise<Result>
   /** @internal Reads a key without decoding it. Included work may call it after the function has returned. */
   getForWrite(key: Key): Promise<KeyValue | undefined>
+  /** @internal Like `getForWrite`, for a range of the store's keys. */
+  scanForWrite(options: TransactionScanOptions): AsyncIterable<KeyValue>
 }

@@ -184,7 +184,7 @@ describe('an outcome that the store refuses', () => {
   it('is recorded without its error, so that the attempts of the job stay limited', () =>
     simulate(async ({ runtime, connect }) => {
       const queue = new Queue(connect(runtime, { maxValueBytes: 200 }), 'work', { runtime, maxAttempts: 2 })
-      const id = await queue.add('x'.repeat(175))
+      const id = await queue.add('x'.repeat(105))
       let runs = 0
       await using _worker = queue.work(() => Promise.reject(new Error(`run ${++runs}`)), { onError() {} })
       await runtime.sleep(120_000)

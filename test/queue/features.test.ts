@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { listQueues, Queue, UnrecoverableError } from '../../src/queue/index.js'
 import { failureOf } from '../support/conditions.js'
-import { all, simulate } from './support/simulation.js'
+import { all, overriding, simulate } from './support/simulation.js'
 
 const never = () => new Promise<never>(() => {})
 
@@ -205,23 +205,29 @@ describe('a failed attempt', () => {
       expect(await queue.get(id)).to.include({ state: 'waiting', attempts: 0, priority: 3 })
     }))
 
-  it("follows the job's retry options, and the worker's for the rest", () =>
+  it("follows the job's retry options, then its producer's, and the worker's for the rest", () =>
     simulate(async ({ runtime, kv, until }) => {
-      const producer = new Queue<number>(kv, 'work', { runtime, maxAttempts: 1 })
-      const options = [
-        {},
-        { maxAttempts: 1 },
-        { retryAfterMs: 9000 },
-        { maxAttempts: 4, maxRetryAfterMs: 3000, priority: 1 },
-      ]
-      for (const [job, each] of options.entries()) await producer.add(job, each)
-      const starts = options.map((): number[] => [])
-      const queue = new Queue<number>(kv, 'work', { runtime, maxAttempts: 3, maxRetryAfterMs: 2000 })
+      // Without jitter, the delays are exact.
+      const steady = overriding(runtime, { random: () => 0 })
+      const plain = new Queue<number>(kv, 'work', { runtime })
+      const producer = new Queue<number>(kv, 'work', { runtime, maxAttempts: 2, retryAfterMs: 5000 })
+      const jobs = [
+        [plain, {}],
+        [plain, { maxAttempts: 1 }],
+        [plain, { retryAfterMs: 9000 }],
+        [plain, { maxAttempts: 4, maxRetryAfterMs: 3000, priority: 1 }],
+        [producer, {}],
+        [producer, { maxAttempts: 3 }],
+        [producer, { group: 'acme' }],
+      ] as const
+      for (const [job, [queue, options]] of jobs.entries()) await queue.add(job, options)
+      const starts = jobs.map((): number[] => [])
+      const queue = new Queue<number>(kv, 'work', { runtime: steady, maxAttempts: 3, maxRetryAfterMs: 2000 })
       await using _worker = queue.work(({ data }) =>
         Promise.reject(starts[data]!.push(Math.round(runtime.nowMs() / 1000))),
       )
-      await until(async () => (await queue.counts()).failed === 4)
-      expect(starts).to.deep.equal([[0, 1, 3], [0], [0, 9, 18], [0, 1, 3, 6]])
+      await until(async () => (await queue.counts()).failed === jobs.length)
+      expect(starts).to.deep.equal([[0, 1, 3], [0], [0, 9, 18], [0, 1, 3, 6], [0, 5], [0, 5, 10], [0, 5]])
     }))
 
   it('has a reason in every list, with its causes', () =>
@@ -339,9 +345,11 @@ describe('counts and lists', () => {
         await queue.add('delayed', { priority, delayMs: 100_000 })
         await runtime.sleep(2000)
       }
-      const { oldestWaitingMs, ...counts } = await queue.counts()
+      const { oldestWaitingMs, oldestRunningMs, ...counts } = await queue.counts()
       expect(counts).to.deep.equal({ waiting: 2, delayed: 2, running: 1, failed: 1 })
       expect(oldestWaitingMs).to.be.closeTo(runtime.wallClockMs() - addedMs, 100)
+      const [running] = await all(queue.list({ state: 'running' }))
+      expect(oldestRunningMs).to.be.closeTo(runtime.wallClockMs() - running!.startedMs!, 100)
       const jobs = await all(queue.list())
       expect(jobs).to.have.length(7)
       for (const job of jobs) {

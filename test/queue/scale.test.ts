@@ -101,7 +101,7 @@ describe('counts', () => {
         await runtime.sleep(500)
       }
       const ageMs = runtime.wallClockMs() - addedMs
-      const { oldestWaitingMs, ...counts } = await queue.counts()
+      const { oldestWaitingMs, oldestRunningMs: _, ...counts } = await queue.counts()
       expect(counts).to.deep.equal({ waiting: 900, delayed: 300, running: 300, failed: 300 })
       expect(oldestWaitingMs).to.be.closeTo(ageMs, 2)
       await worker.close({ timeoutMs: 0 })

@@ -64,8 +64,8 @@ describe('a queue on a simulated runtime', () => {
       ])
       const waitedMs = starts.map(({ atMs }, index) => atMs - (starts[index - 1]?.atMs ?? 0))
       expect(waitedMs[0], 'the delay').to.be.within(delayMs, delayMs + latencyMs)
-      expect(waitedMs[1], 'the first backoff').to.be.within(retryAfterMs, retryAfterMs + latencyMs)
-      expect(waitedMs[2], 'the second backoff').to.be.within(2 * retryAfterMs, 2 * retryAfterMs + latencyMs)
+      expect(waitedMs[1], 'the first backoff').to.be.within(retryAfterMs / 2, retryAfterMs + latencyMs)
+      expect(waitedMs[2], 'the second backoff').to.be.within(retryAfterMs, 2 * retryAfterMs + latencyMs)
       // The lease was last renewed at most a third of its TTL before the worker was frozen.
       expect(waitedMs[3], 'the lease').to.be.within((leaseMs * 2) / 3 - latencyMs, leaseMs + latencyMs)
       expect(lateWrite.isAborted).to.equal(true)

@@ -20,8 +20,8 @@ import {
 import type { Runtime } from '../../../src/base/runtime.js'
 import { pause } from '../../../src/base/waiting.js'
 import { UnrecoverableError } from '../../../src/queue/errors.js'
+import { storedIdOf } from '../../../src/queue/ids.js'
 import { Queue } from '../../../src/queue/queue.js'
-import { storedIdOf } from '../../../src/queue/records.js'
 import type { ChangeJobOptions, Job, JobScope } from '../../../src/queue/types.js'
 import type { Store } from '../../../src/view/store.js'
 import {

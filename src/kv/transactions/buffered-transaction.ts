@@ -261,6 +261,12 @@ export class BufferedTransaction implements Transaction {
     return this.#scan(this.#plan(options))
   }
 
+  /** Like `scan`, for included work, which may go on after the function has returned. */
+  scanForWrite(options: TransactionScanOptions): AsyncIterable<KeyValue> {
+    // The commit waits for the included work as a whole, so it need not know of this read.
+    return this.#scan(this.#plan(options), new PendingCalls())
+  }
+
   keys(options?: TransactionScanOptions): AsyncIterable<Uint8Array> {
     return keysOf(this.#scan({ ...this.#plan(options), keysOnly: true }))
   }
@@ -289,27 +295,27 @@ export class BufferedTransaction implements Transaction {
     return { gte: toLatin1(gte), lt: lt && toLatin1(lt), reverse, keysOnly, pageEntries, limit: limitOf(options) }
   }
 
-  async *#scan(plan: ScanPlan): AsyncGenerator<KeyValue, void, void> {
+  async *#scan(plan: ScanPlan, pending = this.#pending): AsyncGenerator<KeyValue, void, void> {
     if (plan.limit === 0) return this.#read(async () => {})
     const scanned = this.#addRange(plan)
     let remaining = plan.limit
-    this.#pending.beginRead()
+    pending.beginRead()
     try {
       for await (const [name, entry] of this.#merged(plan, scanned)) {
         this.#checkOpen()
         scanned.gte = plan.reverse ? name : plan.gte
         scanned.lt = plan.reverse ? plan.lt : `${name}\0`
         // The function may take one entry, and never ask for the next.
-        this.#pending.endRead()
+        pending.endRead()
         try {
           yield entry
         } finally {
-          this.#pending.beginRead()
+          pending.beginRead()
         }
         if (--remaining === 0) return
       }
     } finally {
-      this.#pending.endRead()
+      pending.endRead()
     }
     scanned.gte = plan.gte
     scanned.lt = plan.lt

@@ -24,7 +24,7 @@ export function isCatalogName(name: string): boolean {
   return name.startsWith(indexPrefix) && name.length > indexPrefix.length + 1 && name.indexOf('\0') === name.length - 1
 }
 
-const claimName = /^queues\/[^/{}]+\/taken\//
+const claimName = /^queues\/[^/{}]+\/(?:grouped\/)?taken\//
 
 /**
  * Recognizes the keys with which workers claim the jobs of a queue (queue/records.ts). A claim is stored with a TTL,

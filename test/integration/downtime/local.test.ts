@@ -75,7 +75,7 @@ for (const [kind, openStore] of Object.entries(kinds))
         const watch = kv.watch({ prefix: 'token/' })
         await watch.ready
         await fill(kv)
-        const claim = `${new QueueRecords(kv, 'mails').claimPrefix}{a}`
+        const claim = `${new QueueRecords(kv, 'mails').ungrouped.claims}{a}`
         await kv.put(claim, 'worker', { ttlMs: 10 * minuteMs })
         await kv.put('presence', '', { lease: kv.lease({ ttlMs: 10 * minuteMs }) })
         let count = 0

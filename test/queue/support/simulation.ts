@@ -43,3 +43,16 @@ export async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
   for await (const item of items) found.push(item)
   return found
 }
+
+/** Returns a runtime that differs from another in some of its functions, such as a wall clock that is wrong. */
+export function overriding(runtime: Runtime, overrides: Partial<Runtime>): Runtime {
+  return {
+    nowMs: () => runtime.nowMs(),
+    wallClockMs: () => runtime.wallClockMs(),
+    random: () => runtime.random(),
+    randomBytes: (length) => runtime.randomBytes(length),
+    defer: (task) => runtime.defer(task),
+    schedule: (delayMs, task) => runtime.schedule(delayMs, task),
+    ...overrides,
+  }
+}

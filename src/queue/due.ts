@@ -1,0 +1,43 @@
+/**
+ * When a job may start, and its position among the jobs of its priority.
+ *
+ * Invariants:
+ * 1. A job without a delay is *immediate*: it is due whatever any clock shows, and its time only orders it.
+ * 2. The immediate jobs of one process sort in the order of their calls, unless its clock is set back.
+ */
+
+import { getOrCreate } from '../base/get-or-create.js'
+import type { Runtime } from '../base/runtime.js'
+
+export interface Due {
+  /** Whole milliseconds since the Unix epoch. */
+  readonly dueMs: number
+  /** Orders the immediate jobs of one millisecond. It is `timed` for a job that waits for its time. */
+  readonly rank: number
+}
+
+export const timed = -1
+export const ranksPerMs = 64
+
+/** For each process, its last reading of the clock, and the last position that it has given to a job. */
+const lastByRuntime = new WeakMap<Runtime, { wallClockMs: number; dueMs: number; rank: number }>()
+
+/** Returns the position of an immediate job, behind those that this process has queued before. */
+export function dueNow(runtime: Runtime): Due {
+  const wallClockMs = Math.floor(runtime.wallClockMs())
+  const last = getOrCreate(lastByRuntime, runtime, () => ({ wallClockMs, dueMs: -1, rank: 0 }))
+  const isNewTime = wallClockMs > last.dueMs || wallClockMs < last.wallClockMs
+  last.wallClockMs = wallClockMs
+  last.rank = isNewTime ? 0 : (last.rank + 1) % ranksPerMs
+  last.dueMs = isNewTime ? wallClockMs : last.dueMs + Number(last.rank === 0)
+  return { dueMs: last.dueMs, rank: last.rank }
+}
+
+export function dueAfter(runtime: Runtime, delayMs: number): Due {
+  return delayMs > 0 ? { dueMs: Math.ceil(runtime.wallClockMs() + delayMs), rank: timed } : dueNow(runtime)
+}
+
+/** Keeps the position of a job whose time has come, and makes it immediate. */
+export const dueAgain = ({ dueMs, rank }: Due): Due => ({ dueMs, rank: Math.max(rank, 0) })
+
+export const isDue = ({ dueMs, rank }: Due, wallClockMs: number): boolean => rank !== timed || dueMs <= wallClockMs
