@@ -56,7 +56,7 @@ function problemOf(cron: string): string | undefined {
     return 'but a pattern has five fields (minute, hour, day, month, weekday), or six with the second first'
   const [day, , weekday] = fields.slice(-3)
   if (day !== '*' && weekday !== '*' && !weekday!.startsWith('+'))
-    return 'which restricts both the day and the weekday: put "+" before the weekday if both must match, or use two schedules if either may'
+    return 'which restricts both the day and the weekday: to require both, write "+" before the weekday'
   return undefined
 }
 
@@ -70,7 +70,7 @@ function zoneOptionOf(timezone: string): { utcOffset: number } | { timezone: str
     return { timezone }
   }
   throw new InvalidArgumentError(
-    `Expected \`timezone\` to be "UTC" or an IANA name that this process knows, such as "Europe/Berlin", got ${describe(timezone)}`,
+    `Expected \`timezone\` to be "UTC" or a known IANA name, such as "Europe/Berlin", got ${describe(timezone)}`,
   )
 }
 
