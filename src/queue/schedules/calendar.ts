@@ -34,7 +34,7 @@ export const loadCalendars: () => Promise<CalendarOf> = onDemand(async () => {
       // By default, only a pattern with a single time of day occurs exactly once when the zone changes its clocks.
       pattern = new Cron(cron, { ...zone, fixedTimeRule: 'no-wildcard' })
     } catch (error) {
-      throw refuse(`which is not a valid pattern: ${printable(messageOf(error).replace(/^CronPattern: /, ''))}`)
+      throw refuse(`which is not a valid pattern: ${printable(messageOf(error))}`)
     }
     return (afterMs) => {
       const next = pattern.nextRun(new Date(afterMs))

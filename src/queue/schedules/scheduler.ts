@@ -1,6 +1,6 @@
 /**
- * Scheduler is the part of a worker that adds the jobs of due occurrences. It remembers only the earliest timer, which
- * searches and the worker's watch tell it, and sends no request until that timer is due.
+ * ScheduleRunner is the part of a worker that adds the jobs of due occurrences. It remembers only the earliest timer,
+ * which searches and the worker's watch tell it, and sends no request until that timer is due.
  *
  * Invariants:
  * 1. One transaction reads a schedule, adds the job of one occurrence and moves the timer. It may be repeated at will.
@@ -67,7 +67,7 @@ const maxRetryDelayMs = 30_000
 const clockIntervalMs = 4000
 const skewReportIntervalMs = 3_600_000
 
-export class Scheduler {
+class ScheduleRunner {
   readonly #options: SchedulerOptions
   readonly #schedules: ScheduleRecords
   readonly #loop: ControlLoop
@@ -303,3 +303,5 @@ export class Scheduler {
     onError(new RefusedError('WRONG_CLOCK', message))
   }
 }
+
+export { ScheduleRunner as Scheduler }
