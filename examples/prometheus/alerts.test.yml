@@ -413,6 +413,12 @@ tests:
         values: 400x6
       - series: 'quorate_queue_oldest_waiting_seconds{job="quorate", instance="b", queue="pdf"}'
         values: 400x6
+      - series: 'quorate_queue_paused{job="quorate", instance="a", queue="mail"}'
+        values: 0x6
+      - series: 'quorate_queue_oldest_waiting_seconds{job="quorate", instance="a", queue="held"}'
+        values: 600+60x6
+      - series: 'quorate_queue_paused{job="quorate", instance="a", queue="held"}'
+        values: 1x6
     alert_rule_test:
       - { alertname: QuorateQueueBacklog, eval_time: 5m, exp_alerts: [] }
       - alertname: QuorateQueueBacklog
@@ -421,6 +427,64 @@ tests:
           - exp_labels: { severity: warning, job: quorate, queue: mail }
             exp_annotations:
               summary: "A job in queue mail has waited for over ten minutes. Check its workers."
+
+  - name: QuorateQueuePaused
+    interval: 4m
+    input_series:
+      - series: 'quorate_queue_paused{job="quorate", instance="a", queue="mail"}'
+        values: 1x360
+      - series: 'quorate_queue_paused{job="quorate", instance="a", queue="pdf"}'
+        values: 0x360
+    alert_rule_test:
+      - { alertname: QuorateQueuePaused, eval_time: 23h59m, exp_alerts: [] }
+      - alertname: QuorateQueuePaused
+        eval_time: 1d
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, queue: mail }
+            exp_annotations:
+              summary: "Queue mail has been paused for a day."
+
+  - name: QuorateQueueJobRunsLong
+    interval: 1m
+    input_series:
+      - series: 'quorate_queue_oldest_running_seconds{job="quorate", instance="a", queue="mail"}'
+        values: 3600+60x6
+      - series: 'quorate_queue_oldest_running_seconds{job="quorate", instance="a", queue="pdf"}'
+        values: 2000x6
+      - series: 'quorate_queue_oldest_running_seconds{job="quorate", instance="b", queue="pdf"}'
+        values: 2000x6
+    alert_rule_test:
+      - { alertname: QuorateQueueJobRunsLong, eval_time: 5m, exp_alerts: [] }
+      - alertname: QuorateQueueJobRunsLong
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, queue: mail }
+            exp_annotations:
+              summary: "A job in queue mail has been running for over an hour. Its handler may hang."
+
+  - name: QuorateQueueAttemptsFailing
+    interval: 1m
+    input_series:
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="a", queue="mail", outcome="failed"}'
+        values: 0+3x12
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="b", queue="mail", outcome="dead-lettered"}'
+        values: 0+3x12
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="b", queue="mail", outcome="completed"}'
+        values: 0+4x12
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="a", queue="pdf", outcome="failed"}'
+        values: 0+3x12
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="b", queue="pdf", outcome="deferred"}'
+        values: 0+9x12
+      - series: 'quorate_queue_attempts_total{job="quorate", instance="a", queue="idle", outcome="failed"}'
+        values: 7x12
+    alert_rule_test:
+      - { alertname: QuorateQueueAttemptsFailing, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateQueueAttemptsFailing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, queue: mail }
+            exp_annotations:
+              summary: "Most attempts in queue mail fail. The log of its workers has the errors."
 
   - name: QuorateQueueJobsFailed
     interval: 1m

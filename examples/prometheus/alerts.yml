@@ -148,15 +148,39 @@ groups:
         annotations:
           summary: "The cluster has no backup. Run `quorate backup`."
 
-  # Every node reports the queues of the whole cluster, so these rules take the maximum and not the sum.
+  # Every node reports the queues of the whole cluster, so these rules take the maximum and not the sum. Only the
+  # attempts are counted by each node for its own workers.
   - name: quorate-queues
     rules:
       - alert: QuorateQueueBacklog
-        expr: max by (job, queue) (quorate_queue_oldest_waiting_seconds) > 600
+        expr: >
+          max by (job, queue) (quorate_queue_oldest_waiting_seconds) > 600
+          unless max by (job, queue) (quorate_queue_paused) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A job in queue {{ $labels.queue }} has waited for over ten minutes. Check its workers."
+      - alert: QuorateQueuePaused
+        expr: max by (job, queue) (quorate_queue_paused) == 1
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} has been paused for a day."
+      - alert: QuorateQueueJobRunsLong
+        expr: max by (job, queue) (quorate_queue_oldest_running_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A job in queue {{ $labels.queue }} has been running for over an hour. Its handler may hang."
+      - alert: QuorateQueueAttemptsFailing
+        expr: >
+          sum by (job, queue) (rate(quorate_queue_attempts_total{outcome=~"failed|dead-lettered"}[5m]))
+          / sum by (job, queue) (rate(quorate_queue_attempts_total[5m])) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most attempts in queue {{ $labels.queue }} fail. The log of its workers has the errors."
+      # The stored dead letters also include those of a worker that is not scraped, or has exited since.
       - alert: QuorateQueueJobsFailed
         expr: max by (job, queue) (quorate_queue_jobs{state="failed"}) > 0
         labels: { severity: warning }

@@ -3,10 +3,10 @@
  *
  * Invariants:
  * 1. The handler is read-only, and accepts only GET and HEAD.
- * 2. Concurrent HTTP requests share one query of the cluster.
+ * 2. Concurrent HTTP requests for the overview share one query of the cluster.
  * 3. The metrics and the probes respond to everybody, even if no group has a majority.
  * 4. The page and its JSON are refused as a whole unless the application authorizes the request. They are not filtered,
- *    because any of their messages may hold a name.
+ *    because any of their messages may hold a name. The lists of queue jobs have the same paths, and so the same protection.
  */
 
 import type { IncomingMessage, ServerResponse } from 'node:http'
@@ -16,7 +16,9 @@ import { checkSurplus, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { warnOnce } from '../base/warn-once.js'
 import { toPage } from './page.js'
+import { toJobsPage } from './page-jobs.js'
 import { metricsType } from './prometheus.js'
+import { jobQueryOf } from './queue-jobs.js'
 import { Reports, type StatusSource, type StatusStore } from './reports.js'
 
 /** @internal */
@@ -30,9 +32,9 @@ export interface StatusHandlerOptions<Incoming = IncomingMessage | Request> {
    */
   readonly path?: string | undefined
   /**
-   * Decides whether a request may see the page and its JSON, which show the names of locks, views and jobs. Any result
-   * but `true` gives status 403, and an exception gives 500. It is not called for the metrics and the probes. Default:
-   * nobody may.
+   * Decides whether a request may see the page and its JSON, which show the names of locks, views and jobs, and the
+   * ids, groups and errors of queue jobs. Any result but `true` gives status 403, and an exception gives 500. It is not
+   * called for the metrics and the probes. Default: nobody may.
    */
   readonly authorize?: ((request: Incoming) => boolean | Promise<boolean>) | undefined
 }
@@ -66,6 +68,7 @@ interface Reply {
  * |---|---|
  * | `/` | an HTML status page that refreshes itself |
  * | `/json` | the same data as JSON |
+ * | `/?queue=NAME`, `/json?queue=NAME` | a page of a queue's jobs, selected by `state`, `group` and `cursor` |
  * | `/metrics` | this node's metrics, for Prometheus |
  * | `/live` | liveness probe: 200, or 503 if the whole node has failed and should be restarted |
  * | `/ready` | readiness probe: 200 if this node is serving, otherwise 503; the body lists problems and warnings |
@@ -86,11 +89,13 @@ export function statusHandler<Incoming extends IncomingMessage = IncomingMessage
   const routeOf = createRouter(node, options)
   return async (request, response, next) => {
     const url = request.url ?? '/'
-    const route = routeOf(url.split('?', 1)[0]!, request as Incoming)
+    const path = url.split('?', 1)[0]!
+    const route = routeOf(path, request as Incoming)
     if (route === undefined && next !== undefined) return next()
     // Express strips the mount path from `url`, and keeps the full URL in `originalUrl`.
     const { originalUrl = url } = request as IncomingMessage & { readonly originalUrl?: string }
-    const reply = await replyTo(route, request.method, originalUrl.split('?', 1)[0]!)
+    const parameters = new URLSearchParams(url.slice(path.length))
+    const reply = await replyTo(route, request.method, originalUrl.split('?', 1)[0]!, parameters)
     // Other code, such as a timeout middleware, may have responded meanwhile.
     if (response.headersSent) return
     response.writeHead(reply.code, { ...headersOf(reply), 'content-length': Buffer.byteLength(reply.body) })
@@ -119,8 +124,8 @@ export function statusFetchHandler(
       throw new InvalidArgumentError(
         'Expected a Request: in Hono, pass `context.req.raw`; for node:http, use statusHandler',
       )
-    const { pathname } = new URL(request.url)
-    const reply = await replyTo(routeOf(pathname, request), request.method, pathname)
+    const { pathname, searchParams } = new URL(request.url)
+    const reply = await replyTo(routeOf(pathname, request), request.method, pathname, searchParams)
     return new Response(request.method === 'HEAD' ? null : reply.body, {
       status: reply.code,
       headers: headersOf(reply),
@@ -129,23 +134,27 @@ export function statusFetchHandler(
 }
 
 /** `base` is the path that the browser has requested. */
-type Route = (base: string) => Promise<Reply>
+type Route = (base: string, parameters: URLSearchParams) => Promise<Reply>
 
 function createRouter<Incoming>(node: StatusSource | StatusStore, options: StatusHandlerOptions<Incoming>) {
   const { path = '', authorize } = takeOptions(handlerShape, options)
   const reports = new Reports(node)
   const root = path.replace(/\/+$/, '')
   const routes: Readonly<Record<string, Route>> = {
-    '': async (base) => ({
-      code: 200,
-      type: 'text/html; charset=utf-8',
-      body: toPage(await reports.content(), base, systemRuntime.wallClockMs()),
-    }),
-    '/json': async () => ({
-      code: 200,
-      type: 'application/json',
-      body: JSON.stringify(await reports.content(), (_, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
-    }),
+    '': async (base, parameters) => {
+      const query = jobQueryOf(parameters)
+      const body =
+        query === undefined
+          ? toPage(await reports.content(), base, systemRuntime.wallClockMs())
+          : toJobsPage(query, await reports.jobs(query), base, systemRuntime.wallClockMs())
+      return { code: 200, type: 'text/html; charset=utf-8', body }
+    },
+    '/json': async (_base, parameters) => {
+      const query = jobQueryOf(parameters)
+      const content = await (query === undefined ? reports.content() : reports.jobs(query))
+      const body = JSON.stringify(content, (_, value) => (typeof value === 'bigint' ? `${value}` : value), 2)
+      return { code: 200, type: 'application/json', body }
+    },
     '/metrics': async () => ({ code: 200, type: metricsType, body: await reports.metrics() }),
     '/live': async () => probe((await reports.findings()).notLive),
     '/ready': async () => {
@@ -158,7 +167,7 @@ function createRouter<Incoming>(node: StatusSource | StatusStore, options: Statu
     if (!requestPath.startsWith(root) || !Object.hasOwn(routes, routePath)) return undefined
     const route = routes[routePath]!
     if (openPaths.includes(routePath)) return route
-    return async (base) => (await refusalOf(() => authorize?.(request))) ?? route(base)
+    return async (base, parameters) => (await refusalOf(() => authorize?.(request))) ?? route(base, parameters)
   }
 }
 
@@ -173,15 +182,25 @@ async function refusalOf(authorize: () => unknown): Promise<Reply | undefined> {
   }
 }
 
-async function replyTo(route: Route | undefined, method: string | undefined, path: string): Promise<Reply> {
+async function replyTo(
+  route: Route | undefined,
+  method: string | undefined,
+  path: string,
+  parameters: URLSearchParams,
+): Promise<Reply> {
   if (route === undefined) return { code: 404, type: 'text/plain', body: 'Not found\n' }
   if (method !== 'GET' && method !== 'HEAD')
     return { code: 405, type: 'text/plain', body: 'Only GET and HEAD are allowed\n' }
-  return route(path.replace(/\/$/, '')).catch((error: unknown) => ({
-    code: error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? 403 : 503,
+  return route(path.replace(/\/$/, ''), parameters).catch((error: unknown) => ({
+    code: statusCodeOf(error),
     type: 'text/plain; charset=utf-8',
     body: `${messageOf(error)}\n`,
   }))
+}
+
+function statusCodeOf(error: unknown): number {
+  if (error instanceof InvalidArgumentError) return 400
+  return error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? 403 : 503
 }
 
 function headersOf({ code, type }: Reply): Record<string, string> {

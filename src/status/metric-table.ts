@@ -166,10 +166,10 @@ const corruption = {
 }
 
 const queuesAndBackups = {
-  queues_readable: gauge('Whether the queues could be counted. If not, the other metrics of queues have no series.'),
+  queues_readable: gauge('Whether the queues could be counted. If not, the other gauges of queues have no series.'),
   queues: gauge(
-    'Number of queues that have jobs. Only 100 have series of their own: those with the oldest waiting jobs, ' +
-      'and then those with the most failed jobs.',
+    'Number of queues that have jobs or are paused. Only 100 have series of their own: those with the oldest waiting or ' +
+      'running jobs, and then those with the most failed jobs.',
   ),
   queue_jobs: gauge(
     'Number of jobs in a queue, by state: `waiting`, `delayed`, `running` or `failed`.',
@@ -179,6 +179,18 @@ const queuesAndBackups = {
   queue_oldest_waiting_seconds: gauge(
     'How long the oldest job that is due has waited for a worker, or 0 if none waits.',
     'queue',
+  ),
+  queue_oldest_running_seconds: gauge(
+    'How long the oldest running job has been in its current attempt, or 0 if none runs.',
+    'queue',
+  ),
+  queue_paused: gauge('Whether the whole queue is paused.', 'queue'),
+  queue_attempts_total: counter(
+    'Number of attempts that the workers on this node have ended, by outcome: `completed`, `failed` if the job will ' +
+      'be retried, `dead-lettered`, `deferred` by `RetryLater`, or `interrupted`. The series of a queue start at 0 ' +
+      'with its first worker. All queues after the first 500 share the name `{other}`.',
+    'queue',
+    'outcome',
   ),
   archive_age_seconds: gauge(
     'The age of the last restore point that the destination has confirmed, or the time since archiving began if there ' +

@@ -2,10 +2,12 @@
  * Formats the metrics of a store: those that follow from its status, and those that describe how it is used (its
  * callers' operations and locks, its storage, and the queues and backups). metric-table.ts describes each of them.
  *
- * Invariant: no label holds a key, a lock's name or an error message, so the number of series does not grow with use.
+ * Invariant: no label holds a key, a lock's name, a job's id or group, or an error message, so the number of series does
+ * not grow with use.
  */
 import { protocol } from '../base/protocol.js'
 import { checkOutcomes } from '../cluster/check/verdict.js'
+import { attemptCounts } from '../queue/attempt-log.js'
 import { localProbes, notLiveReasons, notReadyReasons } from './findings.js'
 import type { GroupMetrics, MemberMetrics } from './member-metrics.js'
 import type { NodeStatus } from './node-status.js'
@@ -152,7 +154,7 @@ function corruptionFamilies({ corruption, setAside, leveldb, checks }: NodeStatu
   ]
 }
 
-export function callerMetrics({ operations, locks }: Pick<Monitor, 'operations' | 'locks'>): string {
+export function callerMetrics({ kv, operations, locks }: Pick<Monitor, 'kv' | 'operations' | 'locks'>): string {
   const kinds = Object.entries(operations.kinds)
   const durations = kinds.map(([operation, counter]) => [{ operation }, counter.durations.read()] as const)
   return [
@@ -170,6 +172,12 @@ export function callerMetrics({ operations, locks }: Pick<Monitor, 'operations' 
     histogram(
       'lock_wait_seconds',
       Object.entries(locks.waits).map(([outcome, waits]) => [{ outcome }, waits.read()]),
+    ),
+    family(
+      'queue_attempts_total',
+      attemptCounts(kv).flatMap(([queue, counts]) =>
+        Object.entries(counts).map(([outcome, count]) => [{ queue, outcome }, count]),
+      ),
     ),
   ].join('')
 }
@@ -210,6 +218,14 @@ export function queueMetrics({ queues, moreQueues, queuesFailure }: QueueReport)
     family(
       'queue_oldest_waiting_seconds',
       queues.map(({ name, oldestWaitingMs }) => [{ queue: name }, oldestWaitingMs / 1000]),
+    ),
+    family(
+      'queue_oldest_running_seconds',
+      queues.map(({ name, oldestRunningMs }) => [{ queue: name }, oldestRunningMs / 1000]),
+    ),
+    family(
+      'queue_paused',
+      queues.map(({ name, paused }) => [{ queue: name }, Number(paused)]),
     ),
   ].join('')
 }

@@ -6,6 +6,7 @@ import type { LockInspection } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { formatBytes, formatDuration, formatNumber, html, type Markup, section } from './html.js'
 import type { IndexBuildReport } from './index-builds.js'
+import { jobsUrl } from './page-jobs.js'
 import { jobStates, type QueueReport } from './queues.js'
 import type { Measurements, StoreStatus } from './store-status.js'
 
@@ -63,12 +64,16 @@ function lockTable({ locks, moreLocks, locksFailure }: PageContent, nowMs: numbe
 function queueTable({ queues = [], moreQueues = 0, queuesFailure = null }: Partial<QueueReport>): Markup {
   if (queuesFailure !== null) return html`<p class="bad">The queues could not be read: ${queuesFailure}</p>`
   const rows = queues.map((queue) => {
-    const counts = jobStates.map((state) => html`<td>${formatNumber(queue[state])}</td>`)
-    const age = queue.waiting === 0 ? '' : formatDuration(queue.oldestWaitingMs)
-    return html`<tr><td>${queue.name}</td>${counts}<td>${age}</td></tr>`
+    const counts = jobStates.map(
+      (state) => html`<td><a href="${jobsUrl({ queue: queue.name, state })}">${formatNumber(queue[state])}</a></td>`,
+    )
+    const wait = queue.waiting === 0 ? '' : formatDuration(queue.oldestWaitingMs)
+    const run = queue.running === 0 ? '' : formatDuration(queue.oldestRunningMs)
+    const pause = queue.paused ? html` <span class="soft">(paused)</span>` : ''
+    return html`<tr><td><bdi>${queue.name}</bdi>${pause}</td>${counts}<td>${wait}</td><td>${run}</td></tr>`
   })
   const note = moreQueues === 0 ? html`` : html`<p class="soft">and ${moreQueues} more queues</p>`
-  return section('Queues', rows, ['queue', ...jobStates, 'longest wait'], note)
+  return section('Queues', rows, ['queue', ...jobStates, 'longest wait', 'longest run'], note)
 }
 
 function indexBuildTable(report: Partial<IndexBuildReport>): Markup {

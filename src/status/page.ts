@@ -9,34 +9,9 @@ import { metaGroup } from '../protocol/entries/command.js'
 import { formatTime } from './certificates.js'
 import { describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'
-import { formatBytes, formatDuration, formatNumber, html, Markup, section } from './html.js'
+import { formatBytes, formatDuration, formatNumber, html, section, toDocument } from './html.js'
 import { applicationSections, type PageContent } from './page-application.js'
 import { busiestShards, metricsOf, placement, totals } from './page-usage.js'
-
-const style = new Markup(`
-:root { color-scheme: light dark; --line: #8884; --soft: #888; --good: #1a7f37; --bad: #cf222e; --warn: #bf8700 }
-@media (prefers-color-scheme: dark) { :root { --good: #4ac26b; --bad: #ff7b72 } }
-* { box-sizing: border-box }
-body { font: 15px/1.45 system-ui, sans-serif; margin: 0 auto; max-width: 62rem; padding: 1rem }
-h1 { font-size: 1.3rem; margin: 0 } h2 { font-size: 1.05rem; margin: 1.6rem 0 .4rem }
-table { border-collapse: collapse; width: 100% }
-th, td { border-top: 1px solid var(--line); padding: .35rem .6rem .35rem 0; text-align: left; vertical-align: top }
-th { border: 0; color: var(--soft); font-size: .8rem; font-weight: 500; overflow-wrap: anywhere }
-td { overflow-wrap: anywhere; unicode-bidi: isolate; white-space: pre-wrap }
-ul { list-style: none; margin: .8rem 0 0; padding: 0 }
-li { border-left: 3px solid var(--bad); margin: .3rem 0; overflow-wrap: anywhere; padding-left: .6rem }
-li.warning { border-color: var(--warn) }
-.good { color: var(--good) } .bad { color: var(--bad) } .soft { color: var(--soft) }
-dl { display: flex; flex-wrap: wrap; gap: .6rem 2.4rem; margin: 1.4rem 0 0 }
-dt, .legend { color: var(--soft); font-size: .8rem } dd { font-size: 1.3rem; margin: 0 }
-.legend { margin: .3rem 0 0 } .legend > span { margin-right: .8rem; white-space: nowrap }
-.replica { border: 2px solid transparent; border-radius: 5px; display: inline-block; font-size: .8rem; height: 1.6rem;
-  line-height: 1.35rem; margin: 0 .25rem .15rem 0; text-align: center; vertical-align: top; white-space: nowrap; width: 2.2rem }
-.legend .replica { height: 1rem; width: 1.3rem }
-.leader { background: var(--good); color: Canvas; font-weight: 600 } .follower { border-color: var(--good) }
-.behind { border: 2px dotted var(--warn) } .missing { border: 2px dashed var(--bad); color: var(--bad) }
-progress { accent-color: var(--good); width: 5rem }
-`)
 
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
@@ -100,11 +75,7 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
       : html`<ul>${findings}</ul>`
   const [count, noun] = problems.length > 0 ? [problems.length, 'problem'] : [warnings.length, 'warning']
   const summary = count === 0 ? 'healthy' : `${count} ${noun}${count === 1 ? '' : 's'}`
-  return html`<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>quorate: ${summary}</title>
-<meta name="viewport" content="width=device-width, initial-scale=1"><meta http-equiv="refresh" content="5">
-<link rel="icon" href="data:,"><style>${style}</style></head><body>
-<h1>${content.local ? 'Local store' : 'Cluster'} <span class="soft">${clusterId}</span></h1>
+  const body = html`<h1>${content.local ? 'Local store' : 'Cluster'} <span class="soft">${clusterId}</span></h1>
 ${health}
 ${content.local ? '' : totals(content, lastBackupAtMs, nowMs)}
 ${applicationSections(content, nowMs)}
@@ -117,7 +88,6 @@ ${section('Corruption since the node started', corruptionRows, ['node', 'found',
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
 ${section('Recent warnings and errors', noticeRows, ['when', 'node', 'message'])}
-<p class="soft">As seen by ${nodeId}. <a href="${base}/json">JSON</a> · <a href="${base}/metrics">metrics</a></p>
-</body></html>
-`.text
+<p class="soft">As seen by ${nodeId}. <a href="${base}/json">JSON</a> · <a href="${base}/metrics">metrics</a></p>`
+  return toDocument(summary, body, html`<meta http-equiv="refresh" content="5">`)
 }

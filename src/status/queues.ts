@@ -14,7 +14,7 @@ import type { QueueSummary } from '../queue/types.js'
 import type { Store } from '../view/store.js'
 
 export interface QueueReport {
-  /** Ordered by the age of the oldest waiting job, then by the number of failed jobs, and then by name. */
+  /** Ordered by the age of the oldest waiting or running job, then by the number of failed jobs, and then by name. */
   readonly queues: readonly QueueSummary[]
   /** How many queues were omitted from `queues`. */
   readonly moreQueues: number
@@ -71,6 +71,8 @@ export class QueueCounter {
 }
 
 function reportOf(all: QueueSummary[]): QueueReport {
-  all.sort((one, other) => other.oldestWaitingMs - one.oldestWaitingMs || other.failed - one.failed)
+  // The jobs of a paused queue are meant to wait, so they must not displace a queue that is stuck.
+  const ageOf = (queue: QueueSummary) => Math.max(queue.paused ? 0 : queue.oldestWaitingMs, queue.oldestRunningMs)
+  all.sort((one, other) => ageOf(other) - ageOf(one) || other.failed - one.failed)
   return { queues: all.slice(0, maxQueues), moreQueues: Math.max(all.length - maxQueues, 0), queuesFailure: null }
 }

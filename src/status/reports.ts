@@ -10,6 +10,7 @@ import { IndexBuildFinder } from './index-builds.js'
 import { backupMetrics, callerMetrics, localMetrics, memberMetrics, queueMetrics, toMetrics } from './metrics.js'
 import type { NodeStatus } from './node-status.js'
 import type { PageContent } from './page-application.js'
+import { type JobQuery, readJobs, type ShownJobs } from './queue-jobs.js'
 import { failedReport, QueueCounter } from './queues.js'
 import type { Measurements, Monitor, StoreStatus } from './store-status.js'
 
@@ -85,6 +86,14 @@ export class Reports {
     const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs?.()])
     const ofNode = ofStatus + memberMetrics(status.metrics) + callerMetrics(monitor)
     return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
+  }
+
+  /** Rejects with InvalidArgumentError if the query is invalid. */
+  async jobs(query: JobQuery): Promise<ShownJobs> {
+    const kv = this.#source.monitor?.kv
+    if (kv === undefined)
+      throw new InvalidArgumentError('The parameter `queue` needs a status handler that was created for a store')
+    return readJobs(kv, query)
   }
 
   /** Concurrent callers share one query. */

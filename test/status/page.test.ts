@@ -1,8 +1,10 @@
 /** Tests the status page in a real browser. This file needs `chromium` on the PATH. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type Node, openLocal } from '../../src/index.js'
-import { Queue } from '../../src/queue/index.js'
+import { Queue, UnrecoverableError } from '../../src/queue/index.js'
 import { statusHandler } from '../../src/status/index.js'
 import { openBrowser } from '../support/browser.js'
 import { TestCluster } from '../support/cluster.js'
@@ -113,5 +115,49 @@ describe('the status of a cluster', () => {
     })
     await held.release()
     await (await waiting).release()
+  })
+})
+
+describe('the jobs of a queue', () => {
+  it('are reached from a count, paged and filtered in a browser, and their names and errors stay text', async () => {
+    const location = mkdtempSync(join(tmpdir(), 'quorate-test-'))
+    await using cleanUp = new AsyncDisposableStack()
+    cleanUp.defer(() => rmSync(location, { recursive: true }))
+    const store = cleanUp.use(await openLocal({ location }))
+    const queue = new Queue(store.kv, hostileQueue)
+    const group = `">${hostileQueue} +#%`
+    await queue.add(0, { id: hostileQueue, group })
+    await Promise.all(Array.from({ length: 60 }, (_, index) => queue.add(index)))
+    cleanUp.use(queue.work(() => Promise.reject(new UnrecoverableError(hostile))))
+    await until(async () => (await queue.counts()).failed === 61)
+    const browser = cleanUp.use(await openBrowser())
+    await withServer(statusHandler(store, { path: '/q', authorize: () => true }), async (url) => {
+      const page = await browser.newPage({ viewport: { width: 360, height: 800 }, isMobile: true })
+      page.setDefaultTimeout(0)
+      const column = (name: string) => page.locator(`td.${name}`).allTextContents()
+      const follow = async (role: 'link' | 'button', name: string) => {
+        const from = page.url()
+        await page.getByRole(role, { name, exact: true }).click()
+        await page.waitForURL(({ href }) => href !== from)
+      }
+      await page.goto(`${url}/q`)
+      await follow('link', '61')
+      expect(await page.title()).to.equal(`quorate: failed jobs of ${hostileQueue}`)
+      const firstIds = await column('id')
+      await follow('link', 'Next page')
+      expect([firstIds.length, new Set([...firstIds, ...(await column('id'))]).size]).to.deep.equal([50, 61])
+      expect(await page.getByText('Next page').count()).to.equal(0)
+
+      await page.getByLabel('Job group').fill(group)
+      await follow('button', 'Filter')
+      const cells = await Promise.all(['id', 'group', 'state', 'error'].map(column))
+      expect(cells).to.deep.equal([[`${group}{}${hostileQueue}`], [group], ['failed'], [hostile]])
+      expect(await page.locator('script, img, iframe').count()).to.equal(0)
+      expect(await page.evaluate('document.documentElement.scrollWidth')).to.equal(360)
+
+      await follow('link', 'waiting')
+      expect(await page.getByLabel('Job group').inputValue()).to.equal(group)
+      expect(await page.locator('body').textContent()).to.include('No jobs.')
+    })
   })
 })
