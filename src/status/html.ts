@@ -28,7 +28,7 @@ const style = new Markup(`
 @media (prefers-color-scheme: dark) { :root { --good: #4ac26b; --bad: #ff7b72 } }
 * { box-sizing: border-box }
 body { font: 15px/1.45 system-ui, sans-serif; margin: 0 auto; max-width: 62rem; padding: 1rem }
-h1 { font-size: 1.3rem; margin: 0 } h2 { font-size: 1.05rem; margin: 1.6rem 0 .4rem }
+h1 { font-size: 1.3rem; margin: 0; overflow-wrap: anywhere } h2 { font-size: 1.05rem; margin: 1.6rem 0 .4rem }
 table { border-collapse: collapse; width: 100% }
 th, td { border-top: 1px solid var(--line); padding: .35rem .6rem .35rem 0; text-align: left; vertical-align: top }
 th { border: 0; color: var(--soft); font-size: .8rem; font-weight: 500; overflow-wrap: anywhere }
