@@ -140,6 +140,20 @@ describe('the concurrency of a queue', () => {
   )
 
   it(
+    'applies to the next job when it is lowered, although the worker has spare permits and gets no event',
+    withFleet(async (fleet, { until }) => {
+      await fleet.queue.configure({ concurrency: 5 })
+      await fleet.add(5, 200)
+      fleet.join({ isDeaf: true })
+      await until(() => fleet.starts.length === 5 && fleet.running.length === 0)
+      await fleet.queue.configure({ concurrency: 1 })
+      await fleet.add(5, 200)
+      await until(() => fleet.starts.length === 10)
+      expect(peakOf(fleet.starts.slice(5))).to.equal(1)
+    }),
+  )
+
+  it(
     'aborts the jobs of a holder that is cut off before another worker gets its permits',
     withFleet(async (fleet, { until }) => {
       await fleet.queue.configure({ concurrency: 2 })
@@ -269,6 +283,24 @@ describe('the rate of a queue', () => {
   )
 
   it(
+    'gets back a token whose job was cancelled while it was drawn',
+    withFleet(async (fleet) => {
+      await fleet.queue.configure({ rate: { max: 1, perMs: hourMs } })
+      const id = await fleet.queue.add(1)
+      const { client } = fleet.join()
+      const txn = client.txn.bind(client)
+      client.txn = async (request, options) => {
+        await fleet.queue.cancel(id)
+        return txn(request, options)
+      }
+      expect(await fleet.observe(5000)).to.have.length(0)
+      await fleet.add(1, 1)
+      await fleet.observe(200)
+      expect(fleet.starts).to.have.length(1)
+    }),
+  )
+
+  it(
     'holds together with a concurrency, and needs no permit during a long wait',
     withFleet(async (fleet) => {
       await fleet.queue.configure({ concurrency: 2, rate: { max: 20, perMs: 1000 } })
@@ -284,13 +316,14 @@ describe('the rate of a queue', () => {
     }),
   )
 
-  it(
-    'lets jobs start although the store is slower than its tokens and settings last',
-    withFleet(async (fleet, { until }) => {
-      await fleet.queue.configure({ concurrency: 2, rate: { max: 100, perMs: 1000 } })
-      await fleet.add(10, 1)
-      fleet.joinMany(2, { faults: { minimumDelayMs: 150, maximumDelayMs: 200 } })
-      await until(() => fleet.starts.length === 10)
-    }),
-  )
+  for (const delayMs of [25, 150])
+    it(
+      `lets jobs start although messages take ${delayMs} ms, so that tokens and settings expire on the way`,
+      withFleet(async (fleet) => {
+        await fleet.queue.configure({ rate: { max: 100, perMs: 1000 } })
+        await fleet.add(10, 1)
+        fleet.join({ faults: { minimumDelayMs: delayMs, maximumDelayMs: delayMs } })
+        expect(await fleet.observe(100 * delayMs)).to.have.length(10)
+      }),
+    )
 })
