@@ -19,7 +19,7 @@ import { Stopped } from './interruption.js'
 import { type CliOptions, valueSeparator } from './options.js'
 
 export interface Command {
-  /** The synopsis that follows the command's name in the help. */
+  /** The synopsis that follows the command's name in the help. Errors take the `<names>` of arguments from it. */
   readonly usage: string
   /** The heading under which the help lists it. commands.ts sets it. */
   readonly group?: string
@@ -100,12 +100,19 @@ function parse(command: Command, argv: readonly string[]) {
   } catch (cause) {
     throw new InvalidArgumentError(messageOf(cause), 'INVALID_ARGUMENT', { cause })
   }
-  const { length } = parsed.positionals
-  const { more = 0 } = command
-  if (length < command.arguments || (more !== true && length > command.arguments + more))
-    throw new InvalidArgumentError(`Expected ${command.usage ? `the arguments ${command.usage}` : 'no arguments'}`)
+  checkArguments(command, parsed.positionals)
   const values = Object.entries(parsed.values).map(([name, value]) => [name, [value].flat().join(valueSeparator)])
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
+}
+
+/** Names the first argument that is missing or surplus. The usage also has flags, which the message must not ask for. */
+function checkArguments({ usage, arguments: required, more = 0 }: Command, args: readonly string[]): void {
+  const names = usage.match(/(?<!--[\w-]+ )<[^<>]+>/g) ?? []
+  if (args.length < required) throw new InvalidArgumentError(`The argument ${names[args.length]} is missing`)
+  const surplus = more === true ? undefined : args[required + more]
+  if (surplus === undefined) return
+  const expected = names.length === 0 ? 'no arguments' : `only ${names.join(' and ')}`
+  throw new InvalidArgumentError(`Unexpected argument ${JSON.stringify(surplus)}: the command takes ${expected}`)
 }
 
 /** Node.js would advise passing the unknown flag as an argument. That suits only a word with one dash, such as -5. */

@@ -13,7 +13,8 @@ import { run } from './jobs/run.js'
 import { lock } from './lock.js'
 import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, safeToStop, undrain } from './operator.js'
-import { failed, queues, retry } from './queues.js'
+import { failed, queue, retry } from './queue-jobs.js'
+import { pause, queues, resume } from './queues.js'
 import { keyId, restore, verify } from './restore.js'
 import { salvage } from './salvage.js'
 import { init, serve } from './serve.js'
@@ -23,7 +24,7 @@ import { importKeys } from './transfer/import.js'
 
 const groups: Readonly<Record<string, Commands>> = {
   Keys: { get, put, delete: remove, scan, watch, export: exportKeys, import: importKeys, indexes },
-  'Locks and queues': { lock, locks, queues, failed, retry },
+  'Locks and queues': { lock, locks, queues, queue, failed, retry, pause, resume },
   MapReduce: { run, jobs, map, reduce },
   Cluster: { serve, init, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },
   'Backup and repair': { backup, restore, verify, 'key-id': keyId, check, salvage, inspect, recover },

@@ -138,7 +138,10 @@ export const recover: Command = {
   run: async (locations, cliOptions, print) => {
     if (cliOptions['to'] !== undefined)
       return (await import('./recover-to-file.js')).recoverToFile(locations, cliOptions, print)
-    if (locations.length > 1) throw new InvalidArgumentError('Several directories are merged into a backup: pass --to')
+    if (locations.length > 1)
+      throw new InvalidArgumentError(
+        `Unexpected argument "${locations[1]}". Several directories are merged into a backup: pass --to`,
+      )
     for (const name of ['temporary', 'timeout-ms'])
       if (cliOptions[name] !== undefined) throw new InvalidArgumentError(`--${name} applies only with --to`)
     if (!cliOptions['yes'])

@@ -1,80 +1,106 @@
-/** The commands `queues`, `failed` and `retry`, which list a store's queues, and list and retry dead-lettered jobs. */
+/** The commands `queues`, `pause` and `resume`, which concern whole queues and job groups. */
 import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
+import type { QueueSummary, ScheduleInfo } from '../queue/index.js'
 import { storeOptions, withKv } from './client.js'
 import type { Command } from './command.js'
-import { integerOption, timeoutOf } from './options.js'
-import { countOf, warn } from './terminal.js'
+import { checkPresence, type NamedQueue, withQueue } from './named-queue.js'
+import { timeoutOf } from './options.js'
+import { warn } from './terminal.js'
 
 export const queues: Command = {
-  usage: '--seeds <address>,…',
-  summary: 'Lists the queues that have jobs, with the number of jobs in each state.',
-  options: { ...storeOptions, json: 'print one line of JSON for each queue' },
-  flags: ['json'],
-  arguments: 0,
-  examples: ['quorate queues --seeds 127.0.0.1:7001'],
-  async run(_args, cliOptions, print) {
-    const { listQueues } = await import('../queue/index.js')
-    for (const queue of await withKv(cliOptions, (kv) => listQueues(kv, timeoutOf(cliOptions)))) {
-      const { name, waiting, delayed, running, failed, oldestWaitingMs } = queue
-      const age = waiting === 0 ? '' : ` (the oldest for ${Math.round(oldestWaitingMs / 1000)} s)`
-      const line = `${name}: ${waiting} waiting${age}, ${delayed} delayed, ${running} running, ${failed} failed`
-      await print(cliOptions['json'] ? JSON.stringify(queue) : printable(line))
-    }
-    return 0
-  },
-}
-
-export const failed: Command = {
-  usage: '<queue> --seeds <address>,…',
-  summary: 'Lists the dead-lettered jobs of a queue: id, time, attempts and error, separated by tabs.',
+  usage: '[<queue>] --seeds <address>,…',
+  summary: 'Lists the queues with their numbers of jobs, or shows one queue with its settings and schedules.',
   options: {
     ...storeOptions,
-    limit: 'print at most this many jobs',
-    json: 'print one line of JSON for each job, with its data and the stack of its error',
+    group: 'with <queue>: also show the settings that this job group overrides',
+    json: 'print one line of JSON for each queue',
   },
   flags: ['json'],
-  arguments: 1,
-  examples: ['quorate failed mails --seeds 127.0.0.1:7001', 'quorate failed mails --local ./data --json --limit 10'],
+  arguments: 0,
+  more: 1,
+  examples: ['quorate queues --seeds 127.0.0.1:7001', 'quorate queues mails --group example.org --local ./data'],
   async run([name], cliOptions, print) {
-    const { Queue } = await import('../queue/index.js')
-    const options = { state: 'failed', limit: integerOption(cliOptions, 'limit'), ...timeoutOf(cliOptions) } as const
-    await withKv(cliOptions, async (kv) => {
-      for await (const job of new Queue(kv, name!).list(options)) {
-        const { id, failedMs = 0, attempts, error = '' } = job
-        const cells = [id, new Date(failedMs).toJSON(), `${attempts}`, error]
-        await print(cliOptions['json'] ? JSON.stringify(job) : cells.map(printable).join('\t'))
-      }
-    })
+    const { group, json } = cliOptions
+    if (name !== undefined) {
+      const details = await withQueue(name, cliOptions, (named) => readDetails(named, group))
+      return json ? JSON.stringify(details) : detailLines(details).map(printable).join('\n')
+    }
+    if (group !== undefined) throw new InvalidArgumentError('The argument <queue> is missing, which --group needs')
+    const { listQueues } = await import('../queue/index.js')
+    for (const summary of await withKv(cliOptions, (kv) => listQueues(kv, timeoutOf(cliOptions))))
+      await print(json ? JSON.stringify(summary) : printable(summaryLine(summary)))
     return 0
   },
 }
 
-export const retry: Command = {
-  usage: '<queue> <id>… --seeds <address>,…',
-  summary: 'Moves dead-lettered jobs back into their queue, and resets their attempts.',
-  options: { ...storeOptions, all: 'instead of ids: retry every dead-lettered job of the queue' },
-  flags: ['all'],
-  arguments: 1,
-  more: true,
-  examples: ['quorate retry mails welcome-bob --seeds 127.0.0.1:7001', 'quorate retry mails --all --local ./data'],
-  async run([name, ...ids], cliOptions, print) {
-    const isAll = cliOptions['all'] !== undefined
-    if (isAll === ids.length > 0) throw new InvalidArgumentError('Expected either the ids of jobs or --all')
-    const { Queue } = await import('../queue/index.js')
-    const options = timeoutOf(cliOptions)
-    const named = [...new Set(ids)].map((id) => ({ id }))
-    let count = 0
-    await withKv(cliOptions, async (kv) => {
-      const queue = new Queue(kv, name!)
-      // A job that fails again keeps its key, so the scan has passed it.
-      for await (const { id } of isAll ? queue.failed(options) : named) {
-        if (await queue.retry(id, options)) count++
-        else if (!isAll) warn('retry', `The queue "${name}" has no dead-lettered job "${id}"`)
-      }
-    })
-    if (isAll && count === 0) warn('retry', `No queue named "${name}" has dead-lettered jobs: see quorate queues`)
-    await print(`${countOf(count, 'job')} retried`)
-    return count < named.length ? 1 : 0
-  },
+async function readDetails(named: NamedQueue, group: string | undefined) {
+  const { queue, wait } = named
+  await checkPresence(named)
+  const [counts, settings, schedules, overrides] = await Promise.all([
+    queue.counts(wait),
+    queue.configuration(wait),
+    queue.schedules(wait),
+    group === undefined ? undefined : queue.configuration({ ...wait, group }),
+  ])
+  const ofGroup = overrides && { name: group, settings: overrides }
+  return { name: queue.name, ...counts, paused: settings.paused === true, settings, group: ofGroup, schedules }
+}
+
+function summaryLine(summary: QueueSummary): string {
+  const { name, paused, delayed, failed } = summary
+  const withAge = (state: 'waiting' | 'running', ageMs: number) =>
+    `${summary[state]} ${state}${summary[state] === 0 ? '' : ` (the oldest for ${Math.round(ageMs / 1000)} s)`}`
+  const [waiting, running] = [withAge('waiting', summary.oldestWaitingMs), withAge('running', summary.oldestRunningMs)]
+  return `${name}: ${paused ? 'paused, ' : ''}${waiting}, ${delayed} delayed, ${running}, ${failed} failed`
+}
+
+function detailLines(details: Awaited<ReturnType<typeof readDetails>>): string[] {
+  const { settings, group, schedules } = details
+  return [
+    summaryLine(details),
+    `  settings: ${JSON.stringify(settings)}`,
+    ...(group === undefined ? [] : [`  settings of the group ${group.name}: ${JSON.stringify(group.settings)}`]),
+    ...schedules.map(scheduleLine),
+  ]
+}
+
+function scheduleLine({ id, cron, timezone, nextMs, missed, group }: ScheduleInfo): string {
+  const rest = `missed: ${missed}${group === undefined ? '' : `, group: ${group}`}`
+  return `  schedule ${id}: ${cron} in ${timezone}, next at ${new Date(nextMs).toJSON()}, ${rest}`
+}
+
+export const pause = pauseCommand('pause', 'Stops workers from starting the jobs of a queue. Running jobs go on.')
+export const resume = pauseCommand('resume', 'Lets workers start the jobs of a paused queue again.')
+
+function pauseCommand(verb: 'pause' | 'resume', summary: string): Command {
+  const isPause = verb === 'pause'
+  return {
+    usage: '<queue> --seeds <address>,…',
+    summary,
+    options: { ...storeOptions, group: `${verb} only this job group` },
+    arguments: 1,
+    examples: [
+      `quorate ${verb} mails --seeds 127.0.0.1:7001`,
+      `quorate ${verb} mails --group example.org --local ./data`,
+    ],
+    run: ([name], cliOptions) =>
+      withQueue(name!, cliOptions, async ({ queue, wait, absence }) => {
+        const { group } = cliOptions
+        const scope = { ...wait, ...(group !== undefined && { group }) }
+        const subject = `The ${group === undefined ? '' : `group "${group}" of the `}queue "${name}"`
+        // An idle queue or group may be paused too, so a name that may be misspelled causes only a warning.
+        const doubt = async () => {
+          if (!isPause) return (await queue.configuration(scope)).paused ? undefined : `${subject} was not paused`
+          if (group === undefined) return absence()
+          return (await queue.page({ ...scope, limit: 1 })).jobs.length === 0 ? `${subject} has no jobs` : undefined
+        }
+        const warning = await doubt()
+        await queue.configure({ ...scope, paused: isPause || null })
+        if (warning !== undefined) warn(verb, warning)
+        if (!isPause && group !== undefined && (await queue.configuration(wait)).paused)
+          warn(verb, `The whole queue "${name}" is still paused`)
+        return printable(`${subject} is ${isPause ? 'paused' : 'not paused'}`)
+      }),
+  }
 }

@@ -59,7 +59,9 @@ describe('the commands for a cluster', () => {
       withSeeds(directory, 'quorate export - --prefix queues/'),
     ])
     const [listed, failed, json, exported] = endings.map(({ out }) => out)
-    expect(listed).to.match(/^mails\\u001b\[2J: 1 waiting \(the oldest for \d+ s\), 1 delayed, 1 running, 1 failed\n$/)
+    expect(listed).to.match(
+      /^mails\\u001b\[2J: 1 waiting \(the oldest for \d+ s\), 1 delayed, 1 running \(the oldest for \d+ s\), 1 failed\n$/,
+    )
     expect(failed).to.match(/^first\t20\S+Z\t1\ta\\u0009b\n$/)
     expect(JSON.parse(json!)).to.include({ id: 'first', data: 'fails', error: 'a\tb' })
     expect(linesOf(exported!).map(({ key }) => key.split('/')[2])).to.have.members([

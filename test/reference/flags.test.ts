@@ -1,8 +1,10 @@
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { fromKv, openLocal, toArray, verifyBackup } from '../../src/index.js'
+import { Queue } from '../../src/queue/index.js'
 import { main, shell } from '../command/support.js'
 import { readParts } from '../mapreduce/support/cluster.js'
 import { endOf, spawnChild, watchOutput } from '../support/child.js'
@@ -43,8 +45,14 @@ const cases: readonly Case[] = [
   [`jobs --cancel endless --json ${cluster}`, /"cancelled"/],
   ['jobs --follow short --seeds SEED --transport tcp.mjs', /^short: 1 pairs/],
   ...onBoth('queues --json', /"name":"mails"/),
+  ...onBoth('pause mails --group acme', /is paused/),
+  ...onBoth('queues mails --group acme --json', /"paused":true/),
+  ...onBoth('resume mails --group acme', /is not paused/),
+  ...onBoth('queue mails --state failed --limit 1 --json', /"id":"first"/),
+  ...onBoth('queue mails --group acme --cursor ', /^$/),
   ...onBoth('failed mails --limit 1 --json', /"id":"first"/),
   ...onBoth('retry mails --all', /^1 job retried/),
+  ['retry hung first --interrupt --seeds SEED --transport tcp.mjs', /^1 job retried/],
   [
     'run aggregate rows.csv --out NEW --by id --count --sum amount --mean amount --min amount --max amount --distinct amount --where amount>0 --top 1 --order sum_amount:asc --decimal , --json',
     /^id,.*\n1,1,2,2,2,2,1\n$/,
@@ -114,6 +122,14 @@ describe('the flags of the reference', () => {
     await (await openLocal({ location: 'archived', restoreFrom: 'backup', archive: { to: 'archive' } })).close()
     archived = (await verifyBackup('archive')).clusterId
     await writeFile('job.mjs', jobModule)
+    const hung = new Queue(site.node.kv, 'hung')
+    await hung.add('data', { id: 'first' })
+    await new Promise((resolve) =>
+      hung.work((_job, { signal }) => {
+        resolve(undefined)
+        return once(signal, 'abort')
+      }),
+    )
     const job = { input: fromKv({ prefix: 'shop/' }), output: toArray(), reducers: 1 }
     await site.node.mapReduce({ ...job, id: 'short', job: 'word-count' }).result()
     // The values are not JSON, so this job waits for its next attempt.

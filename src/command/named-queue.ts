@@ -1,0 +1,35 @@
+/** Opens the queue that a command names, and tells whether the store knows that name. */
+import type { WaitOptions } from '../kv/kv.js'
+import type { Queue } from '../queue/index.js'
+import { withKv } from './client.js'
+import { type CliOptions, timeoutOf } from './options.js'
+
+export interface NamedQueue {
+  readonly queue: Queue
+  /** The options for each call. */
+  readonly wait: WaitOptions
+  /** Resolves to a message if the queue has no keys. An idle queue and a misspelled name look alike. */
+  absence(): Promise<string | undefined>
+}
+
+export async function withQueue<Result>(
+  name: string,
+  cliOptions: CliOptions,
+  run: (named: NamedQueue) => Promise<Result>,
+): Promise<Result> {
+  const [{ Queue }, { QueueRecords }] = await Promise.all([import('../queue/index.js'), import('../queue/records.js')])
+  const wait = timeoutOf(cliOptions)
+  return withKv(cliOptions, async (kv) => {
+    const absence = async () =>
+      (await kv.count({ ...wait, prefix: new QueueRecords(kv, name).prefix, limit: 1 })) === 0
+        ? `No queue named "${name}" has jobs, settings or schedules: see quorate queues`
+        : undefined
+    return run({ queue: new Queue(kv, name), wait, absence })
+  })
+}
+
+/** Throws if the queue has no keys. */
+export async function checkPresence({ absence }: NamedQueue): Promise<void> {
+  const message = await absence()
+  if (message !== undefined) throw new Error(message)
+}
