@@ -124,7 +124,8 @@ export function logAttempt(kv: Store, runtime: Runtime, ended: EndedAttempt): vo
   if (!(isDead ? deadLetters : failures).take(runtime)) return
   const delay = retryInMs === undefined ? '' : ` in ${Math.round(retryInMs)} ms`
   const next = isDead ? 'is now a dead letter' : `will be retried${delay}`
-  const text = `${describeJob(queue, id)} failed in attempt ${attempt}, and ${next}${error ? `: ${oneLine(error)}` : ''}`
+  const reason = error ? `: ${oneLine(error)}` : ''
+  const text = `${describeJob(queue, id)} failed in attempt ${attempt}, and ${next}${reason}`
   const fields = { queue: printable(queue), job: printable(id), attempt }
   if (isDead) workOf(kv).report('error', text, { code: 'QUEUE_DEAD_LETTER', ...fields })
   else workOf(kv).report('warn', text, { code: 'QUEUE_ATTEMPT_FAILED', ...fields })

@@ -168,8 +168,8 @@ const corruption = {
 const queuesAndBackups = {
   queues_readable: gauge('Whether the queues could be counted. If not, the other gauges of queues have no series.'),
   queues: gauge(
-    'Number of queues that have jobs or are paused. Only 100 have series of their own: those with the oldest waiting or ' +
-      'running jobs, and then those with the most failed jobs.',
+    'Number of queues that have jobs or are paused. Only 100 have series of their own: those with the oldest ' +
+      'waiting or running jobs, and then those with the most failed jobs.',
   ),
   queue_jobs: gauge(
     'Number of jobs in a queue, by state: `waiting`, `delayed`, `running` or `failed`.',

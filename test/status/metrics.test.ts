@@ -293,7 +293,7 @@ describe('the metrics of many queues', () => {
         Array.from({ length: 100 }, (_, index) => new Queue(node.kv, `q${index}`).add(0, { delayMs: 3600_000 })),
       )
       const metrics = await metricsWithQueues(node)
-      const ages = Object.keys(metrics).filter((series) => series.startsWith('queue_oldest'))
+      const ages = Object.keys(metrics).filter((series) => series.startsWith('queue_oldest_waiting'))
       expect([metrics['queues'], ages.length, ages[0]]).to.deep.equal([
         101,
         100,
