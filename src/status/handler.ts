@@ -6,7 +6,8 @@
  * 2. Concurrent HTTP requests for the overview share one query of the cluster.
  * 3. The metrics and the probes respond to everybody, even if no group has a majority.
  * 4. The page and its JSON are refused as a whole unless the application authorizes the request. They are not filtered,
- *    because any of their messages may hold a name. The lists of queue jobs have the same paths, and so the same protection.
+ *    because any of their messages may hold a name. The lists of queue jobs have the same paths, and so the same
+ *    protection.
  */
 
 import type { IncomingMessage, ServerResponse } from 'node:http'

@@ -2,8 +2,8 @@
  * Formats the metrics of a store: those that follow from its status, and those that describe how it is used (its
  * callers' operations and locks, its storage, and the queues and backups). metric-table.ts describes each of them.
  *
- * Invariant: no label holds a key, a lock's name, a job's id or group, or an error message, so the number of series does
- * not grow with use.
+ * Invariant: no label holds a key, a lock's name, a job's id or group, or an error message, so the number of series
+ * does not grow with use.
  */
 import { protocol } from '../base/protocol.js'
 import { checkOutcomes } from '../cluster/check/verdict.js'
