@@ -4,7 +4,8 @@ import { Claim } from '../../../src/queue/claim.js'
 import { Suspects } from '../../../src/queue/suspects.js'
 import { WriteBatcher } from '../../../src/queue/write-batcher.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
-import { jobOutputPrefix, queuePrefix } from '../checks/job-ledger.js'
+import { jobOutputPrefix } from '../checks/job-ledger.js'
+import { queuePrefix } from '../checks/queue-keys.js'
 import type { NodeMutation } from './mutation.js'
 
 const isQueueKey = (key: unknown) => String(key).startsWith(queuePrefix)

@@ -21,9 +21,8 @@ import type { ViolationCode } from '../../violation.js'
 import type { PlannedJob, PlannedQueue } from '../queue-plan.js'
 import type { NodeInvariants } from './checker.js'
 import type { Effect } from './effects.js'
+import { parseJobKey, queuePrefix } from './queue-keys.js'
 
-export const queueName = 'work'
-export const queuePrefix = `queues/${queueName}/`
 /** Followed by a stored id, this is the key that a job's handler writes. It sorts before all workload keys. */
 export const jobOutputPrefix = 'a-job/'
 /** Followed by the number of a job, this is the key that the transaction writes which adds the job. */
@@ -127,20 +126,21 @@ export class JobLedger {
   }
 }
 
+const recordKey = new RegExp(`^${queuePrefix}(?:grouped/)?(status|cancelled|failed)/`)
+
 function changesById(writes: ReadonlyMap<string, readonly Effect[]>): Map<string, Map<number, Change>> {
   const byId = new Map<string, Map<number, Change>>()
   for (const [key, effects] of writes) {
-    const isOutput = key.startsWith(jobOutputPrefix)
-    if (!isOutput && !key.startsWith(queuePrefix)) continue
-    const kind = isOutput ? 'output' : key.split('/')[2]!
-    if (kind === 'taken') continue
-    const id = key.slice(key.lastIndexOf('/') + 1)
+    const job = parseJobKey(key)
+    const kind = job ? 'jobs' : key.startsWith(jobOutputPrefix) ? 'output' : recordKey.exec(key)?.[1]
+    if (kind === undefined) continue
+    const id = job?.id ?? key.slice(key.lastIndexOf('/') + 1)
     const changes = byId.get(id) ?? new Map<number, Change>()
     byId.set(id, changes)
     for (const effect of effects) {
       const change = changes.get(effect.revision) ?? { jobs: [] }
       changes.set(effect.revision, change)
-      if (kind === 'ready' || kind === 'jobs') change.jobs.push(effect)
+      if (kind === 'jobs') change.jobs.push(effect)
       else change[kind as Exclude<keyof Change, 'jobs'>] = effect
     }
   }
@@ -226,7 +226,7 @@ class JobHistory {
       this.claimed.set(attemptName(record.data, record.attempts), this.#crashes)
     } else if (before.claim === null || (record.crashes ?? 0) > this.#crashes) {
       if (before.claim !== null) this.#onInterrupted()
-      const hasSameDueTime = key.split('/').at(-2) === before.key.split('/').at(-2)
+      const hasSameDueTime = parseJobKey(key)!.dueMs === parseJobKey(before.key)!.dueMs
       if (!hasSameDueTime) this.#moves++
       checker.reach(hasSameDueTime ? 'job-promoted' : 'job-moved')
     } else if (record.excused !== before.record.excused) {

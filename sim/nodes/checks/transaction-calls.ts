@@ -20,8 +20,8 @@ import { isKeyOfViews } from '../index-plan.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
-import { queuePrefix } from './job-ledger.js'
 import { type ProgramRun, parseBalance } from './program-run.js'
+import { queuePrefix } from './queue-keys.js'
 
 export interface Call {
   readonly name: string

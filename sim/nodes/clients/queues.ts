@@ -18,20 +18,15 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { Runtime } from '../../../src/base/runtime.js'
+import { workOf } from '../../../src/base/store-work.js'
 import { pause } from '../../../src/base/waiting.js'
 import { UnrecoverableError } from '../../../src/queue/errors.js'
 import { storedIdOf } from '../../../src/queue/ids.js'
 import { Queue } from '../../../src/queue/queue.js'
 import type { ChangeJobOptions, Job, JobScope } from '../../../src/queue/types.js'
 import type { Store } from '../../../src/view/store.js'
-import {
-  attemptName,
-  type HandlerRun,
-  JobLedger,
-  jobOutputPrefix,
-  jobReceiptPrefix,
-  queueName,
-} from '../checks/job-ledger.js'
+import { attemptName, type HandlerRun, JobLedger, jobOutputPrefix, jobReceiptPrefix } from '../checks/job-ledger.js'
+import { parseJobKey, queueName } from '../checks/queue-keys.js'
 import { leaseDrift } from '../plan.js'
 import type { PlannedFault } from '../planned-events.js'
 import { keepMs, type PlannedJob, type PlannedQueue, type PlannedWorker } from '../queue-plan.js'
@@ -98,7 +93,7 @@ export class NodeQueues {
 
   /** The keys of the jobs that are waiting, delayed or running. */
   get remaining(): string[] {
-    return this.ledger.keys().filter((key) => /\/(ready|jobs)\//.test(key))
+    return this.ledger.keys().filter((key) => parseJobKey(key) !== undefined)
   }
 
   /** Closes all workers permanently. */
@@ -136,6 +131,8 @@ export class NodeQueues {
         queue: new Queue<number, string>(node.kv, queueName, { ...this.#plan.options, runtime: this.#runtimeOf(home) }),
       }
       this.#applications.set(process, application)
+      // Failed attempts are part of the plan, and would otherwise become warnings of the real process.
+      workOf(node.kv).report = () => {}
       task(application).catch(this.#onError)
     })
   }
