@@ -1,6 +1,7 @@
 /** Opens the queue that a command names, and tells whether the store knows that name. */
 import type { WaitOptions } from '../kv/kv.js'
 import type { Queue } from '../queue/index.js'
+import { QueueRecords } from '../queue/records.js'
 import { withKv } from './client.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
@@ -17,7 +18,7 @@ export async function withQueue<Result>(
   cliOptions: CliOptions,
   run: (named: NamedQueue) => Promise<Result>,
 ): Promise<Result> {
-  const [{ Queue }, { QueueRecords }] = await Promise.all([import('../queue/index.js'), import('../queue/records.js')])
+  const { Queue } = await import('../queue/index.js')
   const wait = timeoutOf(cliOptions)
   return withKv(cliOptions, async (kv) => {
     const absence = async () =>

@@ -67,8 +67,9 @@ describe('the commands for a cluster', () => {
     expect(linesOf(exported!).map(({ key }) => key.split('/')[2])).to.have.members([
       'failed',
       'jobs',
+      'jobs',
       'status',
-      'ready',
+      'status',
       'ready',
     ])
     expect(await node.monitor.lastBackupAtMs!(), 'an export is no backup').to.equal(undefined)
