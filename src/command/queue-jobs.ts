@@ -74,10 +74,19 @@ function jobLine({ id, startedMs, failedMs, dueMs, attempts, worker, error }: Jo
 function fieldLines(job: JobInfo): string[] {
   const { id, state, group, attempts, priority, worker, error, errorDetails, occurrence } = job
   const fields = {
-    ...{ id, state, group, attempts, priority },
+    id,
+    state,
+    group,
+    attempts,
+    priority,
     schedule: occurrence && `${occurrence.schedule} at ${timeOf(occurrence.atMs)}`,
-    ...{ due: timeOf(job.dueMs), started: timeOf(job.startedMs), worker, failed: timeOf(job.failedMs) },
-    ...{ data: JSON.stringify(job.data), result: JSON.stringify(job.result), error },
+    due: timeOf(job.dueMs),
+    started: timeOf(job.startedMs),
+    worker,
+    failed: timeOf(job.failedMs),
+    data: JSON.stringify(job.data),
+    result: JSON.stringify(job.result),
+    error,
   }
   const lines = Object.entries(fields).flatMap(([name, value = '']) => (value === '' ? [] : [`${name}: ${value}`]))
   // The indentation keeps a line of an error from passing for a field.
