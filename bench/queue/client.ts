@@ -37,6 +37,17 @@ export function bullQueues(address: string): OpenQueue {
   }
 }
 
+/** The options of the job with a number, for each kind of job. */
+const jobKinds = {
+  plain: () => undefined,
+  delayed: (job: number) => ({ delayMs: 86_400_000, priority: (job % 10_000) - 5000 }),
+  'with an id': (job: number) => ({ id: `job-${job}`, keepResultMs: 0 }),
+  'in 100 groups': (job: number) => ({ group: `tenant-${job % 100}` }),
+  'a group each': (job: number) => ({ group: `tenant-${job}` }),
+} satisfies Record<string, (job: number) => AddOptions | undefined>
+
+export type JobKind = keyof typeof jobKinds
+
 export function queueHandlers(open: OpenQueue) {
   let queue: ReturnType<OpenQueue>
   let worker: { close(): Promise<void> } | undefined
@@ -46,10 +57,10 @@ export function queueHandlers(open: OpenQueue) {
       queue = open(name)
       started = 0
     },
-    'queue-add': async ({ jobs, callers, delayMs }: { jobs: number; callers: number; delayMs?: number }) => {
+    'queue-add': async ({ jobs, callers, kind = 'plain' }: { jobs: number; callers: number; kind?: JobKind }) => {
       let next = 0
       const add = async () => {
-        while (next < jobs) await queue.add(next++, delayMs ? { delayMs, priority: (next % 10_000) - 5000 } : undefined)
+        while (next < jobs) await queue.add(next, jobKinds[kind](next++))
       }
       await Promise.all(Array.from({ length: callers }, add))
     },

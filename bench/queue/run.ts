@@ -4,6 +4,7 @@ import type { ChildHandle, Workspace } from '../../scripts/workspace.js'
 import type { BenchOptions } from '../options.js'
 import { alignColumns, median } from '../report.js'
 import { quorateSystem, redisSystem, type System, until } from '../systems.js'
+import type { JobKind } from './client.js'
 
 /** Jobs a second: added without a worker, completed from that backlog, and added and completed at the same time. */
 export type QueueCell = Record<'add' | 'work' | 'both', number>
@@ -24,11 +25,12 @@ interface Setup {
   readonly processes: readonly ChildHandle[]
   /** The name of the queue. Default: a new one for each measurement. */
   readonly queue?: string
+  readonly kind?: JobKind
 }
 
 /** Returns the measurements of a cell. Each process has `callers` producers and one worker with that concurrency. */
 export function queuePhases(
-  { processes, queue }: Setup,
+  { processes, queue, kind }: Setup,
   callers: number,
   totalJobs = Math.min(jobsPerCaller * callers, maxJobs),
 ): Record<keyof QueueCell, () => Promise<number>> {
@@ -37,7 +39,7 @@ export function queuePhases(
   const callAll = (command: string, argument?: unknown) =>
     Promise.all(processes.map((each) => each.call<number>(command, argument)))
   const sumOf = async (command: string) => (await callAll(command)).reduce((sum, count) => sum + count)
-  const add = () => callAll('queue-add', { jobs: share, callers })
+  const add = () => callAll('queue-add', { jobs: share, callers, kind })
   const work = async () => {
     await callAll('queue-work', callers)
     await until('all jobs', async () => (await sumOf('queue-started')) >= jobs || undefined, 300_000)
@@ -75,11 +77,13 @@ export async function measureQueue(
     { system: 'quorate, client process', processes: [(await quorate.start())[0]!.process] },
     { system: 'quorate, in all three nodes', processes: quorate.members() },
   ]
+  for (const kind of ['with an id', 'in 100 groups', 'a group each'] as const)
+    setups.push({ system: `quorate, ${kind}`, processes: setups[0]!.processes, kind })
   if (options.delayedJobs !== undefined) {
     progress('adding the delayed jobs')
     const { processes } = setups[0]!
     await processes[0]!.call('queue-open', 'delayed')
-    await processes[0]!.call('queue-add', { jobs: options.delayedJobs, callers: 512, delayMs: 86_400_000 })
+    await processes[0]!.call('queue-add', { jobs: options.delayedJobs, callers: 512, kind: 'delayed' })
     setups.push({ system: 'quorate, beside delayed jobs', processes, queue: 'delayed' })
   }
   if (redisProgram !== null) {

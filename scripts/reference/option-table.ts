@@ -11,7 +11,9 @@ import { lockShapes } from '../../src/lock/option-shapes.js'
 import { jobParts, jobShapes } from '../../src/mapreduce/api/option-shapes.js'
 import { nodeShapes } from '../../src/node/option-shapes.js'
 import { tracingShape } from '../../src/opentelemetry/option-shapes.js'
+import { configureShape } from '../../src/queue/limits/changes.js'
 import { queueShapes } from '../../src/queue/option-shapes.js'
+import { scheduleShapes } from '../../src/queue/schedules/option-shapes.js'
 import { handlerShape } from '../../src/status/handler.js'
 import { testingShapes } from '../../src/testing/option-shapes.js'
 import { transportShapes } from '../../src/transport/option-shapes.js'
@@ -26,7 +28,9 @@ export const optionTable = {
   ...jobShapes,
   ...nodeShapes,
   ...queueShapes,
+  ...scheduleShapes,
   ...transportShapes,
+  configure: configureShape,
   limits,
   memory: testingShapes.memory,
   statusHandler: handlerShape,

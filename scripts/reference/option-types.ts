@@ -184,10 +184,12 @@ export interface Queues {
   jobOperations: Argument<queue.Queue<unknown>['operations'], 1>
   /** `queue.work` */
   work: queue.WorkOptions
-  /** `queue.get`, `result`, `counts` and `listQueues` */
+  /** `queue.get`, `result`, `counts`, `unschedule`, `schedules` and `listQueues` */
   inspectQueue: q.WaitOptions
   /** `queue.list` */
   listJobs: queue.ListJobsOptions
+  /** `queue.page` */
+  pageJobs: queue.PageJobsOptions
   /** `queue.count` */
   countJobs: q.ReadOptions & {
     /** The result is at most this number. Default: no limit. */
@@ -195,6 +197,14 @@ export interface Queues {
   }
   /** `queue.retry` */
   retryJob: queue.RetryJobOptions
+  /** `new RetryLater` */
+  retryLater: queue.DueOptions
+  /** `queue.configure` */
+  configure: queue.ConfigureOptions
+  /** `queue.configuration` */
+  configuration: queue.ConfigurationOptions
+  /** `queue.schedule` */
+  schedule: queue.ScheduleOptions
 }
 
 /** MapReduce */

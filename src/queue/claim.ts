@@ -51,8 +51,8 @@ export interface ClaimContext {
 
 export const retryDelayMs = 200
 export const releaseTimeoutMs = 2000
-const heldFraction = 0.9
-const renewalsPerLease = 3
+export const heldFraction = 0.9
+export const renewalsPerLease = 3
 
 /** Resolves to null if another worker was faster. */
 export async function claimJob(
@@ -162,7 +162,7 @@ export class Claim {
   }
 
   cancel(): void {
-    this.abort(jobError('QUEUE_JOB_CANCELLED', `${this.description} was cancelled`))
+    this.abort(jobError('QUEUE_JOB_CANCELLED', `${this.description} was cancelled or interrupted`))
   }
 
   #stopRenewing(): void {

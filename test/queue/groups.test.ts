@@ -6,7 +6,7 @@ import { failureOf } from '../support/conditions.js'
 import { all, overriding, simulate } from './support/simulation.js'
 
 const range = (length: number) => Array.from({ length }, (_, at) => at)
-const keysOf = async (kv: KV) => (await all(kv.scan({ prefix: 'queues/' }))).map(({ key }) => String(key))
+const keysOf = async (kv: KV) => (await all(kv.scan({ prefix: 'queues/' }))).map(({ key }) => Buffer.from(key).toString())
 
 describe('the jobs of a group', () => {
   it('run in order and one at a time, through failures, deferrals and several workers, and leave no key', () =>
@@ -57,6 +57,31 @@ describe('the jobs of a group', () => {
       await until(() => started.length > 200)
       expect(started.lastIndexOf('small')).to.be.within(60, 160)
       expect(started.slice(0, 200).filter((data) => data === 'plain').length).to.be.within(95, 150)
+    }))
+
+  it('cost an idle worker no more requests when there are many groups', () =>
+    simulate(async ({ runtime, kv, connect, until }) => {
+      const requestsBeside = async (groups: number) => {
+        const own = connect(runtime)
+        let requests = 0
+        for (const call of ['scan', 'get', 'txn'] as const) {
+          const original = own[call].bind(own) as (...all: unknown[]) => never
+          own[call] = (...all: unknown[]) => {
+ requests++
+ return original(...all)
+ }
+        }
+        const queue = new Queue(kv, `work-${groups}`, { runtime })
+        await Promise.all(range(2 * groups).map((at) => queue.add(0, { group: `${at % groups}` })))
+        const defer = () => Promise.reject(new RetryLater({ delayMs: 3_600_000 }))
+        await using _worker = new Queue(own, queue.name, { runtime }).work(defer, { concurrency: 50 })
+        await until(async () => (await queue.counts()).delayed === groups)
+        await runtime.sleep(1000)
+        requests = 0
+        await runtime.sleep(52_000)
+        return requests
+      }
+      expect(await requestsBeside(2000)).to.be.within(1, await requestsBeside(20))
     }))
 
   it('fill only their own group', () =>

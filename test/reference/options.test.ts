@@ -33,6 +33,7 @@ const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
   'An entry of clients': ['readOnly'],
   'The request of kv.txn': ['if'],
   'A condition of kv.txn': ['version', 'revision', 'value', 'absent'],
+  'queue.configure': ['group'],
   'kv.clear': deletion,
   'view.clear with keys of several parts': deletion,
   'db.clear': deletion,

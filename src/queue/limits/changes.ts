@@ -34,7 +34,7 @@ const limits = {
   concurrency: orNull(number),
   rate: orNull(nested(shape({ max: required(number), perMs: required(number) }))),
 }
-const configureShape = shape({
+export const configureShape = shape({
   ...waitShape,
   ...limits,
   // An unset variable would otherwise pause or limit the whole queue.

@@ -1,10 +1,11 @@
 /** The trials of the options of keys, views, locks, queues and `quorate/level`. */
 
 import { expect } from 'chai'
+import { withoutUndefined } from '../../../src/base/options/options.js'
 import { createLocks, type Store } from '../../../src/index.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { enableTracing } from '../../../src/opentelemetry/index.js'
-import { listQueues, Queue } from '../../../src/queue/index.js'
+import { listQueues, Queue, RetryLater } from '../../../src/queue/index.js'
 import { calls, runWith } from '../../base/options/calls.js'
 import type { Fixture } from '../../base/options/fixture.js'
 import { until } from '../../support/conditions.js'
@@ -31,12 +32,14 @@ const ofStores = (methods: string) => listed(`(kv|view|indexed).(${methods})`)
 const partBounds = each('key prefix gt gte lt lte', ['q'])
 const encodings = each('keyEncoding valueEncoding', 'utf8', 'json')
 const firstPage = { cursor: [null, ''] }
+const jobSelection = { state: ['waiting', 'delayed', 'running', 'failed', 'completed'], group: ['acme'] }
 const jobSamples = {
   ...each('maxAttempts retryAfterMs maxRetryAfterMs', 2),
   runAt: [1, new Date('2200-01-01')],
   ...each('jobTimeoutMs keepResultMs', minuteMs),
   delayMs: [1],
   near: ['{tag}'],
+  group: ['acme'],
 }
 
 function watching(ownerOf: (f: Fixture) => Options, samples: Record<string, unknown[]>): Trial {
@@ -56,7 +59,8 @@ async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, 
   const queue = new Queue(kv, newName(), { retryAfterMs: 1, ...settings })
   if (isBatch) await kv.batch(await queue.operations('data', add))
   else if (add.transaction) await kv.transaction((transaction) => queue.add('data', { transaction }))
-  else if (isTried) expect(await queue.tryAdd('data', { ...add, id: add.id ?? '{tag} job' })).to.equal(true)
+  else if (isTried)
+    expect(await queue.tryAdd('data', { ...add, id: add.id ?? (add.group ? 'job' : '{tag} job') })).to.equal(true)
   else await queue.add('data', { ...('replace' in add && { id: 'job' }), ...add })
   const errors: unknown[] = []
   let attempts = 0
@@ -214,15 +218,36 @@ export const storeTrials: Trials = {
   'queue.cancel': changeTrial((queue, id, options) => queue.cancel(id, options)),
   'queue.operations': { samples: () => jobSamples, run: (add, f) => runQueue(f.kv, { add, isBatch: true }) },
   'queue.work': { samples: () => ({ onError: [nothing] }), run: (work, f) => runQueue(f.kv, { work }) },
-  'queue.get, result, counts and listQueues': {
+  'queue.get, result, counts, unschedule, schedules and listQueues': {
     async run(options, f) {
-      await listed('queue.(get|counts)').run(options, f)
+      await listed('queue.(get|counts|unschedule|schedules)').run(options, f)
       await listQueues(f.node.kv, options)
       await using _worker = f.queue.work(() => 7)
       expect(await f.queue.result(await f.queue.add('data', { id: newName() }), options)).to.equal(7)
     },
   },
-  'queue.list': listed('queue.list', { state: ['waiting', 'delayed', 'running', 'failed', 'completed'] }),
+  'queue.list': listed('queue.list', jobSelection),
+  'queue.page': listed('queue.page', { ...jobSelection, ...firstPage }),
+  'new RetryLater': {
+    samples: () => jobSamples,
+    run: async (options) =>
+      void new RetryLater({ ...(options.runAt === undefined && { delayMs: 1 }), ...withoutUndefined(options) }),
+  },
+  'queue.configure': listed('queue.configure', {
+    group: ['acme'],
+    paused: [true, false, null],
+    concurrency: [2, null],
+    rate: [{ max: 1, perMs: 1000 }, null],
+    perGroup: [{ concurrency: 2, rate: { max: 1, perMs: 1000 } }, null],
+  }),
+  'queue.configuration': listed('queue.configuration', { group: ['acme'] }),
+  'queue.schedule': listed('queue.schedule', {
+    cron: ['0 6 * * *'],
+    timezone: ['Europe/Berlin'],
+    data: ['data'],
+    group: ['acme'],
+    missed: ['latest', 'all', 'skip'],
+  }),
   'queue.count': listed('queue.count'),
   'queue.retry': {
     samples: () => jobSamples,
