@@ -57,7 +57,9 @@ async function measureIdle(kv: Store, count: number): Promise<void> {
   const before = process.cpuUsage()
   await sleep(idleMs)
   const { user, system } = process.cpuUsage(before)
-  console.log(`An idle worker beside ${count} groups: ${((user + system) / idleMs).toFixed(1)} ms of CPU time each second`)
+  console.log(
+    `An idle worker beside ${count} groups: ${((user + system) / idleMs).toFixed(1)} ms of CPU time each second`,
+  )
 }
 
 const workspace = new Workspace('quorate-groups')

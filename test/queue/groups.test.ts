@@ -6,7 +6,8 @@ import { failureOf } from '../support/conditions.js'
 import { all, overriding, simulate } from './support/simulation.js'
 
 const range = (length: number) => Array.from({ length }, (_, at) => at)
-const keysOf = async (kv: KV) => (await all(kv.scan({ prefix: 'queues/' }))).map(({ key }) => Buffer.from(key).toString())
+const keysOf = async (kv: KV) =>
+  (await all(kv.scan({ prefix: 'queues/' }))).map(({ key }) => Buffer.from(key).toString())
 
 describe('the jobs of a group', () => {
   it('run in order and one at a time, through failures, deferrals and several workers, and leave no key', () =>
@@ -67,9 +68,9 @@ describe('the jobs of a group', () => {
         for (const call of ['scan', 'get', 'txn'] as const) {
           const original = own[call].bind(own) as (...all: unknown[]) => never
           own[call] = (...all: unknown[]) => {
- requests++
- return original(...all)
- }
+            requests++
+            return original(...all)
+          }
         }
         const queue = new Queue(kv, `work-${groups}`, { runtime })
         await Promise.all(range(2 * groups).map((at) => queue.add(0, { group: `${at % groups}` })))
