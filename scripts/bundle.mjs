@@ -62,10 +62,10 @@ function fileNamer() {
     if (context.getModuleInfo(id)?.isEntry) return null
     // `open` shares these with the commands, whose code it must not load.
     if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
-    // A helper of the API that has no imports is too small for a file of its own, so it joins the errors.
+    // A helper of the API that imports at most the errors is too small for a file of its own, so it joins the errors.
     const isInApi = imported.some(({ name, ids }) => name === 'api' && ids.has(id))
-    const isHelper =
-      isInApi && id.startsWith(join(source, 'base')) && context.getModuleInfo(id)?.importedIds.length === 0
+    const isSmall = id.endsWith('on-demand.js') || context.getModuleInfo(id)?.importedIds.length === 0
+    const isHelper = isInApi && id.startsWith(join(source, 'base')) && isSmall
     const module = isHelper ? join(source, 'base/errors.js') : id
     return imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : [])).join('-') || null
   }

@@ -9,7 +9,7 @@
 
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
-import { checkFinished } from '../base/options/options.js'
+import { checkFinished, checkSurplus } from '../base/options/options.js'
 import { tracing } from '../base/tracing.js'
 import type { Claim, ClaimContext } from './claim.js'
 import { deferralOf, failureOf, jobError } from './errors.js'
@@ -47,10 +47,9 @@ export class Attempt {
     const cancelTimeout = Number.isFinite(timeoutMs) ? runtime.schedule(timeoutMs, timeOut) : undefined
     const { promise, resolve } = Promise.withResolvers<Outcome>()
     this.#resolve = resolve
-    this.outcome = promise.then((outcome) => {
+    this.outcome = promise.finally(() => {
       span?.end()
       cancelTimeout?.()
-      return outcome
     })
     const handler = () => this.#call(run, id)
     const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
@@ -79,7 +78,10 @@ export class Attempt {
     }
     const scope: JobScope = {
       guard: claim.guard,
-      complete: (write, options) => claim.complete(write, options),
+      complete(...args) {
+        checkSurplus('complete', 2, args)
+        return claim.complete(args[0], args[1])
+      },
       get signal() {
         return claim.signal
       },

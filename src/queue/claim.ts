@@ -22,10 +22,9 @@ import { pause } from '../base/waiting.js'
 import type { BatchOperation, Fence, KeyValue, WaitOptions } from '../kv/kv.js'
 import type { TransactionFunction } from '../kv/transaction.js'
 import { conditionOf } from './access.js'
-import { holdOf } from './edits.js'
 import { describeJob, jobError } from './errors.js'
 import type { GroupStarts, TooEarly } from './groups/group-starts.js'
-import { groupOf, publicIdOf } from './ids.js'
+import { publicIdOf } from './ids.js'
 import type { Settings } from './options.js'
 import { type OutcomeWrite, type OutcomeWriter, unclaimedAs } from './outcome-writer.js'
 import { isFinal, type Outcome, type Outcomes, writesOf } from './outcomes.js'
@@ -268,16 +267,16 @@ export class Claim {
    * closing. Resolves to whether the outcome is known to be recorded.
    */
   async finish(outcome: Outcome, isHandlerRunning: boolean): Promise<boolean> {
-    const { records, runtime, settings, outcomeWriter, closing, report } = this.#context
+    const { runtime, settings, outcomeWriter, closing, report } = this.#context
     const { alternatives } = outcome
     this.#stopRenewing()
     if (this.isCompleted) return true
-    const hold = isHandlerRunning ? holdOf(records, this.job.id, this.guard.revision, settings.leaseMs) : []
+    const hold = isHandlerRunning ? { revision: this.guard.revision, leaseMs: settings.leaseMs } : undefined
     let isInDoubt = false
     let refusal: unknown
     for (let index = 0, isRetry = false; index <= alternatives.length; isRetry = true) {
       const hasWrites = index < alternatives.length
-      const write = this.#writeOf([...writesOf(alternatives[index], refusal), ...hold], hasWrites && isFinal(outcome))
+      const write = { ...this.#writeOf(writesOf(alternatives[index], refusal), hasWrites && isFinal(outcome)), hold }
       try {
         // A batch may have waited for another job, whose key a transaction has locked.
         const succeeded = await outcomeWriter.write(write, !isRetry)
@@ -314,10 +313,7 @@ export class Claim {
 
   /** Lets the job's group go on, once the handler has ended. If this fails, the hold expires. */
   async releaseGroup(): Promise<void> {
-    const { records, settings } = this.#context
-    const key = records.groupKey('stopping', groupOf(this.job.id)!)
-    const request = { if: [{ key, value: records.json.encode(this.guard.revision) }], then: [{ delete: key }] }
-    await records.kv.txn(request, { timeoutMs: Math.min(settings.leaseMs, releaseTimeoutMs) }).catch(() => {})
+    await this.#context.outcomeWriter.releaseHold(this.job.id, this.guard.revision, releaseTimeoutMs).catch(() => {})
   }
 }
 

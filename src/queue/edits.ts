@@ -152,24 +152,18 @@ function editWithin(records: QueueRecords, id: string, transaction: Transaction,
 }
 
 /** Returns the writes that remove a job in any state, and stop it if it is running. */
-export function removalOf(records: QueueRecords, id: string, location: Location, leaseMs: number): BatchOperation[] {
+export function removalOf(records: QueueRecords, id: string, location: Location): BatchOperation[] {
   if ('failed' in location) return [{ delete: records.failedKey(id) }]
   if ('completed' in location) return [{ delete: records.statusKey(id) }]
-  return [...records.dequeue(location.job), ...stopOf(records, location, leaseMs)]
+  return [...records.dequeue(location.job), ...stopOf(records, location)]
 }
 
 /** Returns the writes that stop the attempt of a job whose key is deleted in the same write. */
-export function stopOf(records: QueueRecords, { job, entry }: Queued, leaseMs: number): BatchOperation[] {
+export function stopOf(records: QueueRecords, { job, entry }: Queued): BatchOperation[] {
   if (!records.isStarted(entry)) return []
   const cancelled = records.put(records.cancelledPrefix + job.id, entry.revision, cancelledTtlMs)
   // The claim goes too, or it would hold up a new job with the same id.
-  return [{ delete: records.claimKey(job.id) }, cancelled, ...holdOf(records, job.id, entry.revision, leaseMs)]
-}
-
-/** Returns the writes that keep the jobs of a group from starting beside an aborted handler, until that has ended. */
-export function holdOf(records: QueueRecords, id: string, revision: number, leaseMs: number): BatchOperation[] {
-  const group = groupOf(id)
-  return group === undefined ? [] : [records.put(records.groupKey('stopping', group), revision, leaseMs)]
+  return [{ delete: records.claimKey(job.id) }, cancelled]
 }
 
 /** Returns the writes that give an unclaimed job another due time. */

@@ -1,7 +1,7 @@
 /** The errors of queues, and the conversion of whatever a job handler throws into text. */
 import { inspect } from 'node:util'
 import { InvalidArgumentError, isError, messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
-import { checkOptions } from '../base/options/options.js'
+import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
 import { queueShapes } from './option-shapes.js'
 import { checkDue } from './options.js'
@@ -38,6 +38,7 @@ export class RetryLater extends QuorateError {
   /** @throws InvalidArgumentError unless exactly one of `delayMs` and `runAt` is given, and is valid. */
   constructor(options: DueOptions) {
     super('RETRY_LATER', 'The handler has deferred the job', true)
+    checkSurplus('new RetryLater', 1, arguments)
     const { delayMs, runAt } = checkOptions(queueShapes.retryLater, options)
     if ((delayMs ?? runAt) === undefined) throw new InvalidArgumentError('`RetryLater` needs `delayMs` or `runAt`')
     this.due = { delayMs, runAt }

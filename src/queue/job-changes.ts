@@ -39,8 +39,9 @@ export class JobChanges {
     return this.#change(id, options, async (access, group) => {
       const queued = await this.#findQueued(id, access)
       if (queued === undefined) return null
+      await this.#holdGroup(queued, group)
       group?.leave(queued.job, queued.record)
-      return removalOf(this.#records, id, queued, this.#leaseMs)
+      return removalOf(this.#records, id, queued)
     })
   }
 
@@ -59,7 +60,7 @@ export class JobChanges {
     return this.#change(id, options, async (access, group) => {
       const key = records.failedKey(id)
       const letter = await access.read(key)
-      if (letter === undefined) return options.interrupt ? this.#interrupt(id, due, access) : null
+      if (letter === undefined) return options.interrupt ? this.#interrupt(id, due, access, group) : null
       const { data, tracking, retries, occurrence, trace } = records.decode(letter)
       const record: JobRecord = { data, attempts: 0, tracking, retries, occurrence, trace }
       if (group === undefined) return [{ delete: key }, ...records.enqueue(id, due, record)]
@@ -69,12 +70,18 @@ export class JobChanges {
     })
   }
 
-  async #interrupt(id: string, due: Due, access: Access): Promise<Writes> {
+  async #interrupt(id: string, due: Due, access: Access, group: GroupChange | undefined): Promise<Writes> {
     const records = this.#records
     const queued = await this.#findQueued(id, access)
     if (queued === undefined || !(await claimOf(records, queued, access.read))) return null
     const puts = records.enqueue(id, due, excuse(queued.record))
-    return [{ delete: queued.job.key }, ...stopOf(records, queued, this.#leaseMs), ...puts]
+    await this.#holdGroup(queued, group)
+    return [{ delete: queued.job.key }, ...stopOf(records, queued), ...puts]
+  }
+
+  async #holdGroup({ job, entry }: Queued, group: GroupChange | undefined): Promise<void> {
+    if (group !== undefined && this.#records.isStarted(entry))
+      await group.holds.add(job.id, entry.revision, this.#leaseMs)
   }
 
   async #findQueued(id: string, { options, read }: Access): Promise<Queued | undefined> {

@@ -24,6 +24,8 @@ export interface OutcomeWrite {
   readonly then: readonly BatchOperation[]
   /** Whether the job leaves the queue. */
   readonly isFinal: boolean
+  /** Set if the handler is still running. Its group then waits for it, for at most `leaseMs`. */
+  readonly hold?: { readonly revision: number; readonly leaseMs: number } | undefined
 }
 
 /** The conditions under which a job is as a worker has found it. */
@@ -48,8 +50,8 @@ export class OutcomeWriter {
   /** Resolves to whether the expectations have held. */
   async write(write: OutcomeWrite, mayShare: boolean): Promise<boolean> {
     const { job, expected, then } = write
-    if (write.isFinal && job.kind === 'placed')
-      return this.#leaveGroup(write, mayShare ? { sharing: { id: job.id, bytes: bytesOf(then) } } : {})
+    if (job.kind === 'placed' && (write.isFinal || write.hold !== undefined))
+      return this.#writeInGroup(write, mayShare ? { sharing: { id: job.id, bytes: bytesOf(then) } } : {})
     const request = { if: expected.map(conditionOf), then }
     return (await (mayShare ? this.#batcher.write(job.id, request) : this.#records.kv.txn(request))).succeeded
   }
@@ -57,7 +59,7 @@ export class OutcomeWriter {
   /** Like `write`, for a final outcome. It follows the changes of jobs that the transaction has made so far. */
   writeWithin(transaction: Transaction, write: OutcomeWrite): Promise<boolean> {
     const { job, expected, then } = write
-    if (job.kind === 'placed') return this.#leaveGroup(write, { transaction })
+    if (job.kind === 'placed') return this.#writeInGroup(write, { transaction })
     return this.#editor.edit(job.id, 'change', { transaction }, async (access) =>
       (await access.holds(expected)) ? then : null,
     )
@@ -75,10 +77,17 @@ export class OutcomeWriter {
     }
   }
 
-  async #leaveGroup({ job, record, expected, then }: OutcomeWrite, options: StepOptions): Promise<boolean> {
+  /** Lets a group go on, because the handler of an attempt has ended. */
+  async releaseHold(id: string, revision: number, timeoutMs: number): Promise<void> {
+    await this.#groups.run(groupOf(id)!, { timeoutMs }, (change) => change.holds.remove(id, revision))
+  }
+
+  async #writeInGroup(write: OutcomeWrite, options: StepOptions): Promise<boolean> {
+    const { job, record, expected, then, isFinal, hold } = write
     const { result } = await this.#groups.run(groupOf(job.id)!, options, async (change) => {
       if (!(await change.access.holds(expected))) return false
-      change.leave(job, record)
+      if (hold !== undefined) await change.holds.add(job.id, hold.revision, hold.leaseMs)
+      if (isFinal) change.leave(job, record)
       change.write(then)
       return true
     })

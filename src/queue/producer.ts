@@ -164,7 +164,7 @@ export class Producer {
       if (!options.replace) return null
       // A queued job passes its capacity on to its replacement.
       if (!('job' in existing)) await capacity.reserve()
-      return [...removalOf(records, id, existing, this.#settings.leaseMs), ...operations]
+      return [...removalOf(records, id, existing), ...operations]
     })
   }
 }

@@ -20,7 +20,7 @@
  *     state/{GROUP}                    the places and the backlog of a group that has jobs (groups/group-change.ts)
  *     limits/{GROUP}                   the settings of one group
  *     rate/{GROUP}/                    its recent starts (limits/rate.ts)
- *     stopping/{GROUP}                 holds the group back while an aborted handler may still run; it has a TTL
+ *     stopping/{GROUP}                 the aborted attempts whose handlers may still run (groups/holds.ts)
  *
  * A lane is a range of jobs that sort by due time. The plain jobs are one lane, and so are the jobs of each priority.
  * Delayed jobs are under two reserved priorities, so that they hide no immediate job, and take two lanes however many

@@ -36,7 +36,7 @@ import { OutcomeWriter } from './outcome-writer.js'
 import { decodeUnclaimed, noOutcome, type Outcome, Outcomes } from './outcomes.js'
 import type { JobKey, JobRecord } from './records.js'
 import { Rivals } from './rivals.js'
-import { Scheduler, type SchedulerOptions } from './schedules/scheduler.js'
+import { ScheduleRunner, type SchedulerOptions } from './schedules/scheduler.js'
 import type { Candidate } from './search.js'
 import { suspectCrashes, suspectsOf } from './suspects.js'
 import { WriteBatcher } from './write-batcher.js'
@@ -68,7 +68,7 @@ export class QueueWorker implements AsyncDisposable {
   readonly #closing = sharedController()
   readonly #finder: JobFinder
   readonly #throttle: Throttle
-  readonly #scheduler: Scheduler
+  readonly #scheduler: ScheduleRunner
   /** Resolves when the worker has stopped, has ended its jobs, and has returned its permits. */
   readonly #ended = Promise.withResolvers<void>()
   /** By the key of the job. */
@@ -98,7 +98,7 @@ export class QueueWorker implements AsyncDisposable {
     this.#throttle = new Throttle({ ...parts, configuration, leaseMs: settings.leaseMs, onLost: this.#losePermits })
     const mayTake = () => this.#throttle.tryTake(false)
     this.#finder = new JobFinder({ ...parts, rivals, signal: closing, held: this.#tasks, mayTake })
-    this.#scheduler = new Scheduler({ records, runtime, signal: closing, add, onError })
+    this.#scheduler = new ScheduleRunner({ records, runtime, signal: closing, add, onError })
     const work = workOf(records.kv)
     const closeLog = openAttemptLog(records.kv, records.name)
     work.workers.add(this)

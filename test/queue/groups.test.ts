@@ -82,7 +82,8 @@ describe('the jobs of a group', () => {
         await runtime.sleep(52_000)
         return requests
       }
-      expect(await requestsBeside(2000)).to.be.within(1, await requestsBeside(20))
+      // A search every five seconds takes four scans: one for each kind of job, and one for the end of the delayed ones.
+      expect(await requestsBeside(2000)).to.be.within(40, 44)
     }))
 
   it('fill only their own group', () =>
@@ -200,6 +201,33 @@ describe('the jobs of a group', () => {
           await until(async () => (await queue.count()) === 0)
           const expectedMs = Math.min(lingerMs, 10_000)
           expect(startedMs[1]! - startedMs[0]!).to.be.within(expectedMs, expectedMs + 800)
+          await worker.close({ timeoutMs: 0 })
+        }
+      }))
+
+  for (const together of [false, true])
+    it(`wait for each of several aborted handlers, which were cancelled ${together ? 'together' : 'in turn'}`, () =>
+      simulate(async ({ runtime, kv, until }) => {
+        const queue = new Queue<number>(kv, 'work', { runtime })
+        await queue.configure({ group: 'a', concurrency: 2 })
+        for (const lingerMs of [
+          [2000, 5000],
+          [5000, 2000],
+          [2000, 60_000],
+        ]) {
+          const ids = await Promise.all(range(4).map((at) => queue.add(at, { group: 'a' })))
+          const startedMs: number[] = []
+          const run = ({ data }: { data: number }) => {
+            startedMs.push(runtime.nowMs())
+            return runtime.sleep(lingerMs[data] ?? 0)
+          }
+          const worker = queue.work(run, { concurrency: 4 })
+          await until(() => startedMs.length === 2)
+          const cancel = (options = {}) => Promise.all([0, 1].map((at) => queue.cancel(ids[at]!, options)))
+          await (together ? kv.transaction((transaction) => cancel({ transaction })) : cancel())
+          await until(async () => (await queue.count()) === 0)
+          const expectedMs = Math.min(Math.max(...lingerMs), 10_000)
+          expect(startedMs[2]! - startedMs[0]!).to.be.within(expectedMs, expectedMs + 500)
           await worker.close({ timeoutMs: 0 })
         }
       }))

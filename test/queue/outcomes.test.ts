@@ -20,7 +20,7 @@ for (const group of [undefined, 'acme'])
             const result = await transaction(run, options)
             if (runtime.random() < 0.8) return result
             if (runtime.random() < 0.5) throw new OutcomeUnknownError(`doubt ${++doubts}`)
-            process.crash()
+            process.pause()
             kills++
             startWorker()
             return new Promise(() => {})

@@ -24,6 +24,7 @@ import { describeGroup } from '../errors.js'
 import type { StoredConfiguration } from '../limits/configuration.js'
 import type { GroupLimits, QueueConfiguration, Rate } from '../limits/types.js'
 import type { JobKey, JobRecord, QueueRecords } from '../records.js'
+import { Holds } from './holds.js'
 
 export interface GroupContext {
   readonly records: QueueRecords
@@ -51,6 +52,7 @@ interface Entrant {
 const maxMoves = 128
 
 export class GroupChange {
+  readonly holds: Holds
   readonly #context: GroupContext
   readonly #defaults: GroupLimits
   readonly #stored: GroupState | undefined
@@ -88,6 +90,7 @@ export class GroupChange {
     defaults: GroupLimits,
   ) {
     const { records, runtime } = context
+    this.holds = new Holds(records, access, group)
     this.#context = context
     this.#defaults = defaults
     this.#stored = state && records.decode<GroupState>(state)
@@ -180,7 +183,7 @@ export class GroupChange {
     }
     this.isUnfinished = !isDrained && state.admitted < this.#places
     this.#writeState(isDrained && state.admitted === 0 && this.#entrants.length === 0)
-    return this.#writes
+    return [...this.#writes, ...this.holds.writes]
   }
 
   /** Resolves to whether the stored backlog is now known to be empty. */

@@ -100,17 +100,13 @@ export class GroupStarts {
   }
 
   async #decide(change: GroupChange, requests: readonly Request[]): Promise<void> {
-    const { records } = this.#context
-    const { access, group, limits } = change
-    const [stopping, unclaimed] = await Promise.all([
-      access.read(records.groupKey('stopping', group)),
-      this.#unclaimedOf(change, requests),
-    ])
+    const { group, limits, holds } = change
+    const [isFree, unclaimed] = await Promise.all([holds.isEmpty(), this.#unclaimedOf(change, requests)])
     if (this.#gated.size >= maxGatedGroups) this.#gated.clear()
-    if ((limits ?? stopping) === undefined) this.#gated.delete(group)
+    if (limits === undefined && isFree) this.#gated.delete(group)
     else this.#gated.add(group)
     if (limits?.paused) for (const { job, record } of unclaimed) change.giveBack(job, record)
-    else if (stopping !== undefined) for (const request of unclaimed) request.verdict = { waitMs: stoppingPollMs }
+    else if (!isFree) for (const request of unclaimed) request.verdict = { waitMs: stoppingPollMs }
     else if (unclaimed.length > 0) await this.#start(change, unclaimed)
   }
 

@@ -15,6 +15,7 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { HeldTime } from '../../base/held-time.js'
 import type { BatchOperation, Compare, WaitOptions } from '../../kv/kv.js'
 import { formatTag } from '../../protocol/keys/sharding.js'
+import { heldFraction, renewalsPerLease } from '../claim.js'
 import type { QueueRecords } from '../records.js'
 import { type PassContext, Passes } from './passes.js'
 
@@ -42,8 +43,6 @@ interface Holding {
 export const turnMs = 1000
 /** An absent `change` proves that nothing has changed only if it was read less than this long ago. */
 const changeTtlMs = 10_000
-const heldFraction = 0.9
-const renewalsPerLease = 3
 
 export class Permits {
   readonly #context: PermitContext

@@ -44,7 +44,12 @@ export interface ConfigureOptions extends WaitOptions {
   readonly rate?: Rate | null | undefined
   /** The limits of each job group that has none of its own. It cannot be combined with `group`. */
   readonly perGroup?:
-    | { readonly concurrency?: number | null | undefined; readonly rate?: Rate | null | undefined }
+    | {
+        /** How many jobs of a group may run at once, from 1 to 1000. Only 1 keeps a strict order. Default: 1. */
+        readonly concurrency?: number | null | undefined
+        /** How often the jobs of a group may start. Default: no limit. */
+        readonly rate?: Rate | null | undefined
+      }
     | null
     | undefined
 }

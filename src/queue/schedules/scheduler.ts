@@ -67,7 +67,7 @@ const maxRetryDelayMs = 30_000
 const clockIntervalMs = 4000
 const skewReportIntervalMs = 3_600_000
 
-class ScheduleRunner {
+export class ScheduleRunner {
   readonly #options: SchedulerOptions
   readonly #schedules: ScheduleRecords
   readonly #loop: ControlLoop
@@ -303,5 +303,3 @@ class ScheduleRunner {
     onError(new RefusedError('WRONG_CLOCK', message))
   }
 }
-
-export { ScheduleRunner as Scheduler }

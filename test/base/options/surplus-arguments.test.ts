@@ -48,7 +48,9 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
   await using viewWatch = f.view.watch()
   await using follower = f.view.follow()
   await using mirror = await f.view.mirror()
-  await using worker = f.queue.work(() => {})
+  const scope = Promise.withResolvers<object>()
+  await using worker = f.queue.work((_job, given) => scope.resolve(given))
+  await f.queue.add('job')
   await using memory = await openMemory()
   const all = (sample: object, ...types: string[]) => Object.fromEntries(types.map((type) => [type, sample]))
   return {
@@ -76,6 +78,7 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
     NamedLock: f.locks.lock('lock'),
     RunCoordinator: cronCoordinator(f.kv),
     QueueWorker: worker,
+    JobScope: await scope.promise,
     MemoryStore: memory,
   }
 }

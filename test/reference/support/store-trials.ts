@@ -240,6 +240,14 @@ export const storeTrials: Trials = {
     rate: [{ max: 1, perMs: 1000 }, null],
     perGroup: [{ concurrency: 2, rate: { max: 1, perMs: 1000 } }, null],
   }),
+  'Options in rate': {
+    samples: () => ({ max: [50], perMs: [1000] }),
+    run: (rate, f) => new Queue(f.kv, newName()).configure({ rate: { max: 1, perMs: 1000, ...rate } }),
+  },
+  'Options in perGroup': {
+    samples: () => ({ concurrency: [2, null], rate: [{ max: 1, perMs: 1000 }, null] }),
+    run: (perGroup, f) => new Queue(f.kv, newName()).configure({ perGroup }),
+  },
   'queue.configuration': listed('queue.configuration', { group: ['acme'] }),
   'queue.schedule': listed('queue.schedule', {
     cron: ['0 6 * * *'],
