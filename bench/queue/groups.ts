@@ -1,7 +1,7 @@
 /**
- * `node dist/bench/queue/groups.js [backlog] [groups]`: how job groups affect each other on three nodes. It measures the
- * time until a job starts beside another group's backlog, and the processor time of a worker whose groups all wait for a
- * retry. See bench/queues.md for the results.
+ * `node dist/bench/queue/groups.js [backlog] [groups]`: how job groups affect each other on three nodes. It measures
+ * the time until a job starts beside another group's backlog, and the processor time of a worker whose groups all wait
+ * for a retry. See bench/queues.md for the results.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { openNode, type Store } from 'quorate'

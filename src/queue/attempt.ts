@@ -28,6 +28,7 @@ export class Attempt {
   isRunning = true
   readonly #context: ClaimContext
   readonly #claim: Claim
+  #isDecided = false
   readonly #resolve: (outcome: Outcome) => void
 
   constructor(context: ClaimContext, claim: Claim, run: Handler) {
@@ -46,16 +47,19 @@ export class Attempt {
     }
     const cancelTimeout = Number.isFinite(timeoutMs) ? runtime.schedule(timeoutMs, timeOut) : undefined
     const { promise, resolve } = Promise.withResolvers<Outcome>()
-    this.#resolve = resolve
-    this.outcome = promise.finally(() => {
+    this.outcome = promise
+    this.#resolve = (outcome) => {
+      resolve(outcome)
+      if (this.#isDecided) return
+      this.#isDecided = true
       span?.end()
       cancelTimeout?.()
-    })
+    }
     const handler = () => this.#call(run, id)
     const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
     this.ended = handled.then(
-      (result) => resolve(outcomes.completed(job, record, result)),
-      (error: unknown) => resolve(this.#outcomeOfError(error)),
+      (result) => this.#resolve(outcomes.completed(job, record, result)),
+      (error: unknown) => this.#resolve(this.#outcomeOfError(error)),
     )
   }
 

@@ -25,7 +25,7 @@ import { conditionOf } from './access.js'
 import { describeJob, jobError } from './errors.js'
 import type { GroupStarts, TooEarly } from './groups/group-starts.js'
 import { publicIdOf } from './ids.js'
-import type { Settings } from './options.js'
+import { heldFraction, renewalsPerLease, type Settings } from './options.js'
 import { type OutcomeWrite, type OutcomeWriter, unclaimedAs } from './outcome-writer.js'
 import { isFinal, type Outcome, type Outcomes, writesOf } from './outcomes.js'
 import { formatStart, type JobKey, type JobRecord, type QueueRecords } from './records.js'
@@ -50,8 +50,6 @@ export interface ClaimContext {
 
 export const retryDelayMs = 200
 export const releaseTimeoutMs = 2000
-export const heldFraction = 0.9
-export const renewalsPerLease = 3
 
 /** Resolves to null if another worker was faster. */
 export async function claimJob(
@@ -262,9 +260,9 @@ export class Claim {
   }
 
   /**
-   * Writes the outcome and deletes the claim. An outcome without writes leaves the job interrupted, and so does one that
-   * the store refuses. The write is repeated until the store responds, or until the claim has expired and the worker is
-   * closing. Resolves to whether the outcome is known to be recorded.
+   * Writes the outcome and deletes the claim. An outcome without writes leaves the job interrupted, and so does one
+   * that the store refuses. The write is repeated until the store responds, or until the claim has expired and the
+   * worker is closing. Resolves to whether the outcome is known to be recorded.
    */
   async finish(outcome: Outcome, isHandlerRunning: boolean): Promise<boolean> {
     const { runtime, settings, outcomeWriter, closing, report } = this.#context

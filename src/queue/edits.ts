@@ -1,6 +1,6 @@
 /**
- * Changes a job by its id, by itself or as part of a caller's transaction. For a job group, the same holds with the group
- * in the place of the job (groups/group-writer.ts).
+ * Changes a job by its id, by itself or as part of a caller's transaction. For a job group, the same holds with the
+ * group in the place of the job (groups/group-writer.ts).
  *
  * Invariants:
  * 1. The writes of an edit take effect only if every key that it has read is unchanged. Otherwise it runs again.

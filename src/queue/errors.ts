@@ -24,7 +24,8 @@ export class UnrecoverableError extends QuorateError {
 
 /**
  * A job handler throws this error to run the job again later, for example after a response with the status 429. The
- * attempt is no failure, and does not count against `maxAttempts`. A job of a group keeps its place. Code: `RETRY_LATER`.
+ * attempt is no failure, and does not count against `maxAttempts`. A job of a group keeps its place. Code:
+ * `RETRY_LATER`.
  *
  * @example
  * const worker = mails.work(({ attempt }) => {
@@ -110,7 +111,9 @@ function reasonOf(thrown: unknown, depth: number): string {
   }
 }
 
-/** Returns why a job has failed. Earlier releases stored an empty message for some errors, which the details replace. */
+/**
+ * Returns why a job has failed. Earlier releases stored an empty message for some errors, which the details replace.
+ */
 export function storedReason({ error, errorDetails = '' }: JobRecord): string {
   const summary = () =>
     errorDetails

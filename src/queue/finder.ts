@@ -333,7 +333,9 @@ export class JobFinder {
   }
 }
 
-/** Calls a function when a watch is ready. That waits for every Raft group, so it is also called once that is overdue. */
+/**
+ * Calls a function when a watch is ready. That waits for every Raft group, so it is also called once that is overdue.
+ */
 export function whenReady(runtime: Runtime, watch: Watch, call: () => void): void {
   const cancel = runtime.schedule(maxRoundMs, call)
   watch.ready.finally(cancel).then(call, () => {})

@@ -15,6 +15,10 @@ type Optional = 'keepResultMs' | 'maxDelayedJobs'
 /** Without `maxDelayedJobs`, the delayed jobs count against `maxJobs`. */
 export type Settings = ResolvedOptions<Omit<QueueOptions, 'runtime' | Optional>> & Pick<QueueOptions, Optional>
 
+/** The part of `leaseMs` on which a worker relies. The rest allows for clock drift. */
+export const heldFraction = 0.9
+export const renewalsPerLease = 3
+
 const dayMs = 86_400_000
 /** The longest TTL that the store accepts. */
 const maxTtlMs = 3650 * dayMs

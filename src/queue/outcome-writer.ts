@@ -1,7 +1,8 @@
 /**
  * OutcomeWriter records what has become of a worker's jobs, by itself or in a handler's transaction.
  *
- * Invariant: a write that takes a job out of its group passes its place on. It fails only if the job itself has changed.
+ * Invariant: a write that takes a job out of its group passes its place on. It fails only if the job itself has
+ * changed.
  */
 
 import { InvalidArgumentError, NoSpaceError } from '../base/errors.js'

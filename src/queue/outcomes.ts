@@ -15,8 +15,8 @@ import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type Qu
 export interface Outcome {
   readonly kind: AttemptOutcome
   /**
-   * The writes, followed by smaller alternatives. They are used if the store refuses the writes, because its limit for a
-   * value is lower than usual, or its disks are full. An alternative may depend on that refusal.
+   * The writes, followed by smaller alternatives. They are used if the store refuses the writes, because its limit for
+   * a value is lower than usual, or its disks are full. An alternative may depend on that refusal.
    */
   readonly alternatives: readonly Alternative[]
   readonly error?: string | undefined
@@ -50,7 +50,9 @@ export function excuse(record: JobRecord): JobRecord {
   return { ...record, excused: Math.min((record.excused ?? 0) + 1, record.attempts) }
 }
 
-/** Decodes a job that has no claim. If its last attempt was interrupted, that counts as a crash and not as a failure. */
+/**
+ * Decodes a job that has no claim. If its last attempt was interrupted, that counts as a crash and not as a failure.
+ */
 export function decodeUnclaimed(records: QueueRecords, entry: KeyValue): JobRecord {
   const record = records.decode(entry)
   return records.isStarted(entry) ? { ...excuse(record), crashes: (record.crashes ?? 0) + 1 } : record

@@ -2,10 +2,10 @@
  * Producer adds the jobs of one Queue object: it checks their options, enforces the limits, and writes them.
  *
  * Invariants:
- * 1. An id is in use only while its job is queued, is dead-lettered or has its result kept. A status record whose job is
- *    gone, as an import can leave it, is overwritten.
- * 2. The jobs are counted outside a caller's transaction, which would otherwise conflict with every change of the queue.
- *    The jobs of a group count only against that group.
+ * 1. An id is in use only while its job is queued, is dead-lettered or has its result kept. A status record whose job
+ *    is gone, as an import can leave it, is overwritten.
+ * 2. The jobs are counted outside a caller's transaction, which would otherwise conflict with every change of the
+ *    queue. The jobs of a group count only against that group.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'

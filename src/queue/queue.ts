@@ -193,8 +193,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * Gives a waiting or delayed job another due time, and resolves to whether there was one. The job keeps its id, data,
    * options and attempts. A running job is left alone. `timeoutMs` applies to each request.
    *
-   * @throws InvalidArgumentError unless exactly one of `runAt` and `delayMs` is given, or if the job waits for earlier jobs
-   * of its group.
+   * @throws InvalidArgumentError unless exactly one of `runAt` and `delayMs` is given, or if the job waits for earlier
+   * jobs of its group.
    * @example
    * const id = await mails.add({ to: 'ada@example.org' }, { delayMs: 86_400_000 })
    * await mails.reschedule(id, { runAt: new Date('2040-01-01T09:00:00Z') })
@@ -276,8 +276,8 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
-   * Resolves to one page of the jobs that `list` would return, and to a cursor for the next. The waiting jobs of a group
-   * are in their order. A job that changes its state between two pages may be missing, or appear twice.
+   * Resolves to one page of the jobs that `list` would return, and to a cursor for the next. The waiting jobs of a
+   * group are in their order. A job that changes its state between two pages may be missing, or appear twice.
    *
    * @throws InvalidArgumentError `BAD_CURSOR` if the cursor is not that of such a page.
    * @example
@@ -315,9 +315,9 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
-   * Changes the stored settings of the queue, or the overrides of one job group: whether it is paused, and its limits of
-   * concurrency and rate. They hold for the workers of all processes together. A job that is claimed after the call has
-   * resolved obeys them, and running jobs go on. Every process may make the same call when it starts.
+   * Changes the stored settings of the queue, or the overrides of one job group: whether it is paused, and its limits
+   * of concurrency and rate. They hold for the workers of all processes together. A job that is claimed after the call
+   * has resolved obeys them, and running jobs go on. Every process may make the same call when it starts.
    *
    * @throws InvalidArgumentError if a setting is invalid.
    * @example
@@ -452,8 +452,9 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
-   * Moves a dead-lettered job back into the queue and resets its attempts. A job of a group goes to the end of its group.
-   * With `interrupt`, it also stops a running job, which then runs again. Resolves to false if there is no such job.
+   * Moves a dead-lettered job back into the queue and resets its attempts. A job of a group goes to the end of its
+   * group. With `interrupt`, it also stops a running job, which then runs again. Resolves to false if there is no such
+   * job.
    *
    * @example
    * for await (const { id } of mails.failed()) await mails.retry(id)

@@ -1,7 +1,7 @@
 /**
  * The keys and values in which a queue is stored. All keys start with `queues/NAME/`. Values are JSON, except those of
- * claims. ID is a stored id (ids.ts). DUE is a time of 15 digits, followed by a slash if the job waits for that time, and
- * by its rank if it is immediate (due.ts).
+ * claims. ID is a stored id (ids.ts). DUE is a time of 15 digits, followed by a slash if the job waits for that time,
+ * and by its rank if it is immediate (due.ts).
  *
  *     ready/DUE ID           a plain job: one whose key follows from its generated id
  *     jobs/PRIORITY/DUE ID   a tracked job: any other job without a group
@@ -110,7 +110,9 @@ export interface Area {
 
 export const queuesPrefix = 'queues/'
 export const maxPriority = 2 ** 21
-/** The delayed jobs with a priority. They sort first, so a search moves them before it reads the lanes to which they go. */
+/**
+ * The delayed jobs with a priority. They sort first, so a search moves them before it reads the lanes to which they go.
+ */
 export const parkedPriority = -4_000_000
 /** The other delayed jobs. They start from there, with priority 0. */
 export const timedPriority = parkedPriority + 1

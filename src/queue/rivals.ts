@@ -57,7 +57,10 @@ export class Rivals {
     return this.isContended ? 1 + this.#seenAtMs.size : 1
   }
 
-  /** Returns a positive number for a job of this worker's share. A run of jobs stays together, to be claimed in one batch. */
+  /**
+   * Returns a positive number for a job of this worker's share. A run of jobs stays together, to be claimed in one
+   * batch.
+   */
   affinityOf({ id }: JobKey): number {
     const jobHash = fnv1aOfLatin1(id, 0, id.length)
     const hash = id.startsWith(runMark, 1) ? fnv1aOfLatin1(id, 0, id.indexOf('}')) : jobHash

@@ -6,8 +6,8 @@ import type { Transaction, TransactionFunction } from '../kv/transaction.js'
 /** The options of `new Queue()`. */
 export interface QueueOptions {
   /**
-   * How many times a job may fail before it is dead-lettered (see `Queue.failed`). Like the two delays of retries, it is
-   * stored with the jobs that this object adds. Its workers apply it to the jobs that have none. Default: 10.
+   * How many times a job may fail before it is dead-lettered (see `Queue.failed`). Like the two delays of retries, it
+   * is stored with the jobs that this object adds. Its workers apply it to the jobs that have none. Default: 10.
    */
   readonly maxAttempts?: number | undefined
   /**
@@ -16,8 +16,8 @@ export interface QueueOptions {
    */
   readonly maxCrashes?: number | undefined
   /**
-   * The delay before the first retry, in milliseconds. It doubles with each further failure, and each delay is shortened
-   * at random by up to a half. Default: 1000.
+   * The delay before the first retry, in milliseconds. It doubles with each further failure, and each delay is
+   * shortened at random by up to a half. Default: 1000.
    */
   readonly retryAfterMs?: number | undefined
   /** The longest delay between two attempts, in milliseconds. Default: one hour. */
@@ -75,8 +75,8 @@ export interface AddOptions extends DueOptions, ChangeJobOptions {
   readonly id?: string | undefined
   /**
    * The job's group, such as a tenant: 1 to 200 characters without braces. The jobs of a group start in the order in
-   * which they were added, by default one at a time. The id of such a job is `GROUP{}ID`, so `id` need be unique only in
-   * its group. It cannot be combined with `priority`, `delayMs`, `runAt`, `replace` or `near`. Default: no group.
+   * which they were added, by default one at a time. The id of such a job is `GROUP{}ID`, so `id` need be unique only
+   * in its group. It cannot be combined with `priority`, `delayMs`, `runAt`, `replace` or `near`. Default: no group.
    */
   readonly group?: string | undefined
   /**
@@ -115,8 +115,8 @@ export interface AddOptions extends DueOptions, ChangeJobOptions {
 /** The options of `Queue.retry`. A `fence` must be in the job's shard. */
 export interface RetryJobOptions extends DueOptions, FenceOptions {
   /**
-   * Also accepts a running job: its signal aborts, its `guard` no longer holds, and it returns to the queue without using
-   * up an attempt. Default: false.
+   * Also accepts a running job: its signal aborts, its `guard` no longer holds, and it returns to the queue without
+   * using up an attempt. Default: false.
    */
   readonly interrupt?: boolean | undefined
 }
@@ -163,7 +163,8 @@ export interface JobScope {
    * If the call rejects, the attempt fails, even if the handler catches the error, unless a further call succeeds.
    *
    * @throws ConditionFailedError `FENCED` if the job was cancelled, has timed out or has another worker.
-   * @throws InvalidArgumentError if another call is pending or has succeeded. Otherwise it rejects as `transaction` does.
+   * @throws InvalidArgumentError if another call is pending or has succeeded. Otherwise it rejects as `transaction`
+   * does.
    * @example
    * const worker = mails.work((job, { complete }) => complete((tx) => tx.put(`sent/${job.data.to}`, job.id)))
    */

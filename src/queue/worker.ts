@@ -5,7 +5,8 @@
  * 1. A handler runs only in a slot. Waiting for the store holds a slot for at most `maxStallMs`, so a group that is
  *    unavailable cannot use up the slots.
  * 2. An attempt counts against `maxAttempts` if its handler fails or times out, and against `maxCrashes` if it ends
- *    without an outcome. A suspect waits for its turn (suspects.ts) without a slot or a claim, so it delays no other job.
+ *    without an outcome. A suspect waits for its turn (suspects.ts) without a slot or a claim, so it delays no other
+ *    job.
  * 3. A worker without jobs writes nothing.
  * 4. The limits of the whole queue are conditions on taking a slot (limits/throttle.ts).
  */
@@ -193,7 +194,9 @@ export class QueueWorker implements AsyncDisposable {
     return pollIntervalMs
   }
 
-  /** Follows cancellations, settings, permits and schedules, whose keys begin alike. It also keeps the process alive. */
+  /**
+   * Follows cancellations, settings, permits and schedules, whose keys begin alike. It also keeps the process alive.
+   */
   async #watchControls(): Promise<void> {
     const { records, runtime, closing: signal } = this.#context
     const refresh = () => {

@@ -1,6 +1,6 @@
 /**
- * Tests job groups on three node processes and two worker processes, through kills and shard moves. Jobs are added until
- * the last fault is over, so each fault meets busy groups however fast the host is.
+ * Tests job groups on three node processes and two worker processes, through kills and shard moves. Jobs are added
+ * until the last fault is over, so each fault meets busy groups however fast the host is.
  */
 import { join } from 'node:path'
 import { expect } from 'chai'

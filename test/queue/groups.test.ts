@@ -82,7 +82,8 @@ describe('the jobs of a group', () => {
         await runtime.sleep(52_000)
         return requests
       }
-      // A search every five seconds takes four scans: one for each kind of job, and one for the end of the delayed ones.
+      // A search every five seconds takes four scans: one for each kind of job, and one for the end of the delayed
+      // ones.
       expect(await requestsBeside(2000)).to.be.within(40, 44)
     }))
 

@@ -124,7 +124,10 @@ describe('the options of the reference', () => {
       tried.add(value)
       // An overflowing timer, or a failure in the background, shows only as a warning.
       let warning: Error | undefined
-      const onWarning = (found: Error) => (warning = found)
+      const onWarning = (found: Error & { code?: string }) => {
+        // The trials of queues fail their jobs on purpose.
+        if (found.code !== 'QUORATE_QUEUE_JOB') warning = found
+      }
       forgetWarnings()
       process.on('warning', onWarning)
       const error = (await failureOf(() => trial.run({ [name]: value }, fixture()))) ?? warning

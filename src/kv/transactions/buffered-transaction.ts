@@ -80,7 +80,9 @@ export class BufferedTransaction implements Transaction {
   #predictions: Map<string, PredictedEntry> | undefined
   #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
-  /** Replicas do not count bounds against `maxBatchBytes`. Those beyond this allowance count here, to limit a request. */
+  /**
+   * Replicas do not count bounds against `maxBatchBytes`. Those beyond this allowance count here, to limit a request.
+   */
   #freeBoundBytes = 4 * 1024 * 1024
   #readCalls = 0
   #validateAtCalls = minLoopReads
@@ -369,8 +371,8 @@ export class BufferedTransaction implements Transaction {
   }
 
   /**
-   * Writes the new value of an update, for a key that the attempt has read and not written. The entries of an index must
-   * expire with their value, so with `isIndexed` the write knows the time that the key has left.
+   * Writes the new value of an update, for a key that the attempt has read and not written. The entries of an index
+   * must expire with their value, so with `isIndexed` the write knows the time that the key has left.
    */
   async replace(key: KeyLike, value: Uint8Array, options: UpdateOptions, isIndexed: boolean): Promise<void> {
     const name = this.#nameOf(key)

@@ -2,13 +2,14 @@
  * GroupChange collects the changes of one job group for one write, and then gives the free places to its backlog.
  *
  * A group has as many places as its concurrency. Only a job with a place is in a lane, where workers find it, and it
- * keeps the place through retries and crashes. Every write that adds a job to a group, or takes one out, comes from here.
+ * keeps the place through retries and crashes. Every write that adds a job to a group, or takes one out, comes from
+ * here.
  *
  * Invariants:
  * 1. `admitted` is the number of jobs that have a place. It rises only up to the limit.
  * 2. Places go to the backlog in the order of its numbers, which is the order of the commits that added its jobs.
- * 3. The state is read before the backlog, and every addition to the backlog rewrites it. A write that is conditional on
- *    the state therefore knows the end of the backlog.
+ * 3. The state is read before the backlog, and every addition to the backlog rewrites it. A write that is conditional
+ *    on the state therefore knows the end of the backlog.
  * 4. Passing on a place does not touch the state, so it conflicts with no producer.
  * 5. A group without jobs has no state.
  */
@@ -138,7 +139,9 @@ export class GroupChange {
       )
   }
 
-  /** Adds a job behind all others. Its record is encoded, so that later changes of the caller's data cannot reach it. */
+  /**
+   * Adds a job behind all others. Its record is encoded, so that later changes of the caller's data cannot reach it.
+   */
   append(id: string, encoded: PutOperation['value']): void {
     const { records, runtime } = this.#context
     const turn = { number: this.#state.next++, sinceMs: Math.floor(runtime.wallClockMs()) }

@@ -1,8 +1,8 @@
 /**
  * Changes the settings of job groups, and applies them to the jobs that are already waiting.
  *
- * Invariant: the settings are stored first. If a call fails afterwards, each group catches up when its next job is added
- * or ends, or when the call is repeated.
+ * Invariant: the settings are stored first. If a call fails afterwards, each group catches up when its next job is
+ * added or ends, or when the call is repeated.
  */
 
 import { asBuffer } from '../../base/bytes.js'

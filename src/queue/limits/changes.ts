@@ -67,7 +67,9 @@ function checkCount(name: string, value: number, max: number): void {
     throw new InvalidArgumentError(`Expected \`${name}\` to be an integer from 1 to ${max}, got ${value}`)
 }
 
-/** An absent field stays, null and `paused: false` remove it, and `perGroup` merges. Returns undefined if none is left. */
+/**
+ * An absent field stays, null and `paused: false` remove it, and `perGroup` merges. Returns undefined if none is left.
+ */
 export function applyChanges(
   stored: QueueConfiguration | undefined,
   changes: ConfigureOptions,

@@ -1,5 +1,6 @@
 /**
- * Permits are one worker's part of the concurrency of a queue. They are stored in one shard, under `concurrency/{NAME}/`:
+ * Permits are one worker's part of the concurrency of a queue. They are stored in one shard, under
+ * `concurrency/{NAME}/`:
  *
  *     change      rewritten with every change of a holding, but not with a renewal
  *     worker/ID   a worker's `Holding`, which expires unless the worker renews it
@@ -15,7 +16,7 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { HeldTime } from '../../base/held-time.js'
 import type { BatchOperation, Compare, WaitOptions } from '../../kv/kv.js'
 import { formatTag } from '../../protocol/keys/sharding.js'
-import { heldFraction, renewalsPerLease } from '../claim.js'
+import { heldFraction, renewalsPerLease } from '../options.js'
 import type { QueueRecords } from '../records.js'
 import { type PassContext, Passes } from './passes.js'
 
@@ -101,7 +102,9 @@ export class Permits {
     this.review()
   }
 
-  /** Checks whether the holding must change. That waits for the next tick, because a freed slot is usually taken again. */
+  /**
+   * Checks whether the holding must change. That waits for the next tick, because a freed slot is usually taken again.
+   */
   review(): void {
     if (this.#limit !== undefined) this.#checks.wake()
   }

@@ -1,4 +1,6 @@
-/** Tests that no public call silently drops an options object or a function. The calls come from the package's types. */
+/**
+ * Tests that no public call silently drops an options object or a function. The calls come from the package's types.
+ */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'

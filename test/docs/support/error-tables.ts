@@ -3,5 +3,5 @@ import { read } from './pages.js'
 
 /** Returns the first two cells of each row: a class and its codes. */
 export function errorRows(): string[] {
-  return read('docs/errors.md').match(/^\| `\w+Error` \| `[^|]*\|/gm) ?? []
+  return read('docs/errors.md').match(/^\| `(?:\w+Error|RetryLater)` \| `[^|]*\|/gm) ?? []
 }
