@@ -1,6 +1,6 @@
 /**
- * Owns the codes with which both simulators report why a run failed. docs/internals/simulator.md and
- * node-simulator-checks.md define them.
+ * Owns the codes with which both simulators report why a run failed. docs/internals/simulator.md,
+ * node-simulator-checks.md and node-simulator-queues.md define them.
  *
  * Invariant: a code keeps its meaning, because injected bugs and their recorded seeds refer to it.
  */
@@ -18,7 +18,7 @@ export type Invariant =
   | `O${1 | 2 | 3 | 4}`
   | `N${1 | 2 | 3 | 4}`
   | `P${1 | 2}`
-  | `Q${1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9}`
+  | `Q${1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15 | 16}`
   | `S${1 | 3 | 5 | 8}`
   | `T${1 | 2 | 3 | 4}`
   | `W${1 | 2 | 3 | 4 | 5 | 6 | 7 | 8}`

@@ -266,7 +266,10 @@ export class NodeHealing {
     const nodes = this.#servingNodes()
     queues.drainOn(nodes[plan.seed % nodes.length]!)
     if (!(await this.#eventually(() => queues.calls === 0 && queues.remaining.length === 0)))
-      this.#fail('Q8', `${queues.calls} calls and these jobs remain long after the last fault: ${queues.remaining}`)
+      this.#fail(
+        'Q8',
+        `${queues.calls} calls and these jobs and schedules remain long after the last fault: ${queues.remaining}`,
+      )
     queues.close()
     if (!(await this.#eventually(() => queues.workers === 0)))
       this.#fail('Q8', `${queues.workers} queue workers do not close`)
@@ -622,7 +625,7 @@ export class NodeHealing {
     requests.check()
     transactions.ledger.checkLists()
     lockers.check()
-    queues?.ledger.check()
+    queues?.check()
     backups.check(requests.requested, requests.observed)
     const { writes } = checker
     const expiredKeys = new Set<string>()

@@ -26,6 +26,7 @@ import {
   type PlannedOperation,
   type PlannedStep,
 } from './planned-events.js'
+import { withRandomControls } from './queue-control-plan.js'
 import { type QueuePlan, randomQueue } from './queue-plan.js'
 import { planRestartTrials, type RestartTrial } from './restart-plan.js'
 import { type RevertTrial, randomRevertTrials } from './revert-plan.js'
@@ -275,7 +276,7 @@ export function generateNodePlan(seed: number): NodePlan {
     backups: generateBackups(shape),
     snapshots: generateSnapshots(shape),
     locks: generateLocks(shape),
-    ...randomQueue(shape),
+    ...withRandomControls(shape, randomQueue(shape)),
     ...randomIndexCalls(shape),
     moves: generateMoves(shape, shards),
     groupChanges: generateGroupChanges(shape),

@@ -4,6 +4,7 @@
  * Invariant: it is generated from random streams of its own, so it does not change the other parts of a plan.
  */
 import { SeededRandom } from '../../src/testing/seeded-random.js'
+import type { PlannedControl } from './queue-control-plan.js'
 import type { TransactionShape } from './transaction-plan.js'
 
 /** A worker that is started again whenever it was closed, or its node has restarted. */
@@ -16,8 +17,11 @@ export interface PlannedWorker {
   readonly closeTimeoutMs: number | null
 }
 
-/** How the handler ends. `poison` kills its process while faults are active, and succeeds afterwards. */
-export type Ending = 'return' | 'throw' | 'unrecoverable' | 'poison'
+/**
+ * How the handler ends. `poison` kills its process while faults are active, and succeeds afterwards. `defer` throws
+ * `RetryLater`.
+ */
+export type Ending = 'return' | 'throw' | 'unrecoverable' | 'poison' | 'defer'
 
 export interface PlannedJob {
   readonly atUs: number
@@ -30,7 +34,8 @@ export interface PlannedJob {
     readonly keepResultMs?: number
     readonly maxAttempts?: number
     readonly replace?: boolean
-    readonly delayMs: number
+    readonly delayMs?: number
+    readonly group?: string
     /** Jobs without a timeout can be added in one batch. */
     readonly timeoutMs?: number
   }
@@ -47,6 +52,12 @@ export interface PlannedJob {
   readonly move?: { readonly afterMs: number; readonly delayMs: number }
   /** Whether each call for the job is part of a transaction. */
   readonly inTransaction?: boolean
+  /** Whether the handler returns through `complete`, with a write. */
+  readonly completes?: boolean
+  /** The options of a job that the handler adds in that transaction. */
+  readonly followUp?: { readonly group?: string }
+  /** The delay from `add` to `retry`, and the option of that call. */
+  readonly retry?: { readonly afterMs: number; readonly interrupt: boolean }
 }
 
 export interface PlannedQueue {
@@ -61,12 +72,17 @@ export interface PlannedQueue {
   }
   /** The largest error of a process's wall clock. */
   readonly clockSkewMs: number
+  /** All wall clocks jump ahead, as they do when the machines are suspended. Schedules then miss occurrences. */
+  readonly clockJump?: { readonly atUs: number; readonly byMs: number }
+  /** The bound of Q14. It is sound only for a plan without faults, limits and priorities. */
+  readonly maxRounds?: number
   readonly workers: readonly PlannedWorker[]
 }
 
 export interface QueuePlan {
   readonly queue?: PlannedQueue
   readonly jobs?: readonly PlannedJob[]
+  readonly queueControls?: readonly PlannedControl[]
 }
 
 /** The composition of a plan's queue. Times are in election timeouts. */
@@ -87,6 +103,25 @@ export interface QueueMix {
 
 /** Results and dead-lettered jobs are kept only this long, because a run waits for every TTL to expire. */
 export const keepMs = 10_000
+
+/** The data of a planned job is its number in the plan. The jobs of schedules and the follow-ups have other numbers. */
+export const scheduledData = -1
+const firstFollowUp = 10_000
+export const followUpOf = (data: number): number => firstFollowUp + data
+export const parentOf = (data: number): number | undefined => (data < firstFollowUp ? undefined : data - firstFollowUp)
+
+const unplannedJob: PlannedJob = {
+  atUs: 0,
+  client: 0,
+  options: {},
+  endings: ['return'],
+  durationMs: 20,
+  writes: false,
+  heedsSignal: false,
+  cancelAfterMs: null,
+}
+
+export const plannedJobOf = (jobs: readonly PlannedJob[], data: number): PlannedJob => jobs[data] ?? unplannedJob
 
 /** Generates a queue for two fifths of the runs. */
 export function randomQueue(shape: TransactionShape): QueuePlan {

@@ -61,6 +61,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('faults')
   await minimise('locks')
   await minimise('jobs')
+  await minimise('queueControls')
   await minimise('indexCalls')
   await minimise('moves')
   await minimise('groupChanges')
@@ -96,6 +97,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
       | 'transactions'
       | 'locks'
       | 'jobs'
+      | 'queueControls'
       | 'indexCalls'
       | 'moves'
       | 'groupChanges'

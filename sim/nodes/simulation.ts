@@ -265,7 +265,7 @@ class NodeSimulation {
     const backups = new NodeBackups(readers, this.seams)
     const snapshots = new NodeSnapshots({ ...readers, backups, ledger: transactions.ledger }, this.seams)
     const lockers = new NodeLockers(clients, this.seams)
-    const queues = plan.queue && new NodeQueues(faultyClients, plan.queue)
+    const queues = plan.queue && new NodeQueues(faultyClients, plan.queue, this.seams)
     const indexes = plan.indexCalls && new NodeIndexes(clients, this.seams)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)

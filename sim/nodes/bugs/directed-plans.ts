@@ -12,6 +12,7 @@ import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
 import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
+import { type ControlMix, withControls } from '../queue-control-plan.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
 import type { RestartTrial } from '../restart-plan.js'
 import { generateRevertTrials } from '../revert-plan.js'
@@ -40,6 +41,7 @@ interface Direction {
   readonly valueBytes?: number
   readonly transactions?: Partial<TransactionMix>
   readonly queue?: QueueMix
+  readonly queueControls?: Partial<ControlMix>
   readonly indexes?: Partial<IndexMix>
   readonly watches?: number
   readonly backups?: number
@@ -87,12 +89,45 @@ const busyQueue: QueueMix = {
   cancelShare: 0.2,
   closeShare: 0.3,
 }
+const shortJobs: QueueMix = { ...busyQueue, jobs: 40, workers: 3, durations: [0, 1], cancelShare: 0.1, closeShare: 0 }
+const quickJobs: QueueMix = { ...shortJobs, jobs: 24, durations: [0] }
+const onlyGroups: ControlMix = {
+  groups: 2,
+  groupShare: 1,
+  completeShare: 0,
+  deferShare: 0,
+  retryShare: 0,
+  settings: [],
+  changes: 0,
+  schedules: [],
+}
 const oneRelease: IndexMix = {
   count: 100,
   calls: everyIndexCall,
   releases: ['first'],
   hasOldClient: false,
   numbers: 1000,
+}
+
+/** All jobs take the same time, and nothing but other jobs delays one. */
+function withOneSteadyWorker(plan: NodePlan): NodePlan {
+  const workers = [{ client: 0, concurrency: 2, closeAfterMs: null, closeTimeoutMs: null }]
+  const jobs = plan.jobs!.map(({ atUs, client, options: { group } }) => ({
+    atUs,
+    client,
+    options: group === undefined ? {} : { group },
+    endings: ['return' as const],
+    durationMs: electionTimeoutMs,
+    writes: false,
+    heedsSignal: false,
+    cancelAfterMs: null,
+  }))
+  return {
+    ...plan,
+    faultyUs: 40 * electionTimeoutUs,
+    queue: { ...plan.queue!, clockSkewMs: 0, maxRounds: 3, workers },
+    jobs,
+  }
 }
 
 /** Most transactions count the keys of a tag, and write beside them. The others write one of `homes`, and such a key. */
@@ -534,6 +569,79 @@ const directions = {
     operations: 0,
     duration: 40,
   },
+  /** Job groups have backlogs while they are paused, their limits change, and their shards move. */
+  busyJobGroups: {
+    ...acrossGroups,
+    queue: shortJobs,
+    queueControls: {
+      retryShare: 0.3,
+      settings: ['group-pause', 'group-concurrency', 'default-concurrency', 'group-rate'],
+      changes: 8,
+    },
+    faults: ['kill'],
+    faultInterval: 8,
+    moves: 3,
+    duration: 20,
+  },
+  /** Several running jobs of a group are cancelled or interrupted, and their handlers continue. */
+  stoppedGroupJobs: {
+    queue: { ...shortJobs, jobs: 20, lease: 12, durations: [8], cancelShare: 0.6 },
+    queueControls: { retryShare: 0.6, settings: ['default-concurrency'] },
+    operations: 0,
+    duration: 30,
+  },
+  /** The queue has more jobs than its concurrency and the rates allow, and is paused. */
+  limitedQueue: {
+    queue: { ...shortJobs, durations: [4] },
+    queueControls: {
+      groups: 5,
+      groupShare: 0.5,
+      settings: ['pause', 'concurrency', 'rate', 'default-rate'],
+      changes: 3,
+    },
+    operations: 0,
+    faults: ['isolate'],
+    faultInterval: 10,
+    atLeader: 0,
+    duration: 25,
+  },
+  /** The default concurrency changes while the groups have backlogs behind slow jobs. */
+  changingDefaults: {
+    queue: { ...shortJobs, jobs: 30, durations: [20], endings: ['return'] },
+    queueControls: { groups: 3, settings: ['default-concurrency'], changes: 10 },
+    operations: 0,
+    duration: 30,
+  },
+  /** Only a rate holds the jobs back. */
+  ratedQueue: { queue: quickJobs, queueControls: { groupShare: 0, settings: ['rate'] }, operations: 0, duration: 5 },
+  ratedJobGroups: { queue: quickJobs, queueControls: { settings: ['default-rate'] }, operations: 0, duration: 5 },
+  /** One worker has a backlog of jobs without a group, and one in each group. */
+  fairJobGroups: {
+    queue: { ...shortJobs, jobs: 60, workers: 1 },
+    queueControls: { groups: 3, groupShare: 0.5 },
+    operations: 0,
+    duration: 3,
+    adapt: withOneSteadyWorker,
+  },
+  /** Handlers defer their jobs or complete them in transactions, while they lose their claims. */
+  completingJobs: {
+    ...acrossGroups,
+    queue: { ...busyQueue, durations: [0, 6], cancelShare: 0.4 },
+    queueControls: { groups: 4, groupShare: 0.5, completeShare: 0.8, deferShare: 0.4, retryShare: 0.4 },
+    faults: ['isolate', 'kill'],
+    faultInterval: 8,
+    faultDuration: 5,
+    duration: 25,
+  },
+  /** Several workers race for the occurrences of schedules, and miss some. */
+  schedules: {
+    ...acrossGroups,
+    queue: { ...shortJobs, jobs: 0 },
+    queueControls: { schedules: ['all', 'latest', 'skip'] },
+    faults: ['kill', 'isolate'],
+    faultInterval: 15,
+    duration: 50,
+  },
   silentLeaders: { operations: 0, adapt: (plan) => withOutages(plan, ['silent-machine']) },
   silentClients: { operations: 0, adapt: (plan) => withOutages(plan, ['silent-client']) },
   failingRelays: {
@@ -687,6 +795,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
   const clients = [0, 1, 2, 3]
   const shape = { seed, clients, keys, faultyUs, electionTimeoutUs }
   const mix = { ...noTransactions, ...direction.transactions }
+  const queue = direction.queue ? generateQueue(shape, direction.queue) : {}
   const faultCount = faults.length === 0 ? 0 : Math.floor((duration - 1) / faultInterval)
   const plan: NodePlan = {
     seed,
@@ -755,7 +864,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
     }),
     operations: operations.sort((one, other) => one.atUs - other.atUs),
     transactions: generateTransactions(shape, mix),
-    ...(direction.queue && generateQueue(shape, direction.queue)),
+    ...(direction.queueControls ? withControls(shape, queue, { ...onlyGroups, ...direction.queueControls }) : queue),
     ...(direction.indexes && generateIndexCalls(shape, { ...oneRelease, ...direction.indexes })),
     watches: requests(direction.watches, () => ({
       atUs: 0,

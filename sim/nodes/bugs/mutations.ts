@@ -40,6 +40,7 @@ import { guardMutations } from './guard-mutations.js'
 import { healthMutations } from './health-mutations.js'
 import { identityMutations } from './identity-mutations.js'
 import { indexMutations } from './index-mutations.js'
+import { jobGroupMutations } from './job-group-mutations.js'
 import { linkMutations } from './link-mutations.js'
 import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
@@ -577,6 +578,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...transactionMutations,
   ...oneStepMutations,
   ...queueMutations,
+  ...jobGroupMutations,
   ...copyMutations,
   ...healthMutations,
   ...identityMutations,

@@ -47,7 +47,7 @@ export class CommitOrder {
   readonly #attempts = new Map<string, PreparedAttempt>()
   readonly #decisions: Decision[] = []
   readonly #plainEffects: Effect[] = []
-  readonly #listeners: ((writes: Writes) => void)[] = []
+  readonly #listeners: ((writes: Writes, effects: readonly Effect[]) => void)[] = []
   #now = 0
 
   constructor(environment: CommitOrderEnvironment) {
@@ -59,8 +59,8 @@ export class CommitOrder {
     return this.#now
   }
 
-  /** Reports each change, once `now` is its position. */
-  onChange(listener: (writes: Writes) => void): void {
+  /** Reports each change, once `now` is its position. Prepared writes have no effects yet. */
+  onChange(listener: (writes: Writes, effects: readonly Effect[]) => void): void {
     this.#listeners.push(listener)
   }
 
@@ -81,7 +81,7 @@ export class CommitOrder {
   /** Called for a plain write or an expiry. */
   onWritten(effects: readonly Effect[]): void {
     this.#plainEffects.push(...effects)
-    if (effects.length > 0) this.#append(new Map(effects.map(({ key, value }) => [key, value])))
+    if (effects.length > 0) this.#append(new Map(effects.map(({ key, value }) => [key, value])), effects)
   }
 
   onPrepared(id: string, writes: readonly KeyWrite[]): void {
@@ -105,7 +105,7 @@ export class CommitOrder {
     reach(attempt === undefined ? 'commit-in-one-step' : 'commit-in-two-phases')
     const writes = new Map(all.map(({ name, value }) => [name, value && toLatin1(value)]))
     this.beforeCommit(writes)
-    this.#append(writes)
+    this.#append(writes, effects)
   }
 
   onRangesCommitted(isLocked: boolean): void {
@@ -129,13 +129,13 @@ export class CommitOrder {
     this.#environment.violation('X1', `The prepared writes of ${namesOf(writes)} are ${problem} committed`)
   }
 
-  #append(writes: Writes): void {
+  #append(writes: Writes, effects: readonly Effect[]): void {
     const position = ++this.#now
     for (const [key, value] of writes) {
       if (!this.#values.has(key)) this.#values.set(key, [])
       this.#values.get(key)!.push({ position, value })
     }
-    for (const listener of this.#listeners) listener(writes)
+    for (const listener of this.#listeners) listener(writes, effects)
   }
 
   /** Returns the writes of all transactions as history records. Each takes effect at the very time of its commit. */

@@ -4,37 +4,50 @@
  *
  * - Q1: An acknowledged job is in the log, and a rejected or duplicate one is not. A transaction adds its job exactly
  *   if it commits. A job leaves the queue only because its handler returned, it was dead-lettered, or a client
- *   cancelled or replaced it. Its due time changes only for a retry, or because a client has moved it.
+ *   cancelled or replaced it. Its due time changes only for a retry, by the rules of its group, or because a client
+ *   has moved it.
  * - Q3: A fenced write takes effect only between the claim of its attempt and the next change of the job.
- * - Q4: Each call of a handler has a claim of its own. A job that has left the queue never returns, and an acknowledged
- *   cancellation is in the log. Only the latest attempt records an outcome.
+ * - Q4: Each call of a handler has a claim of its own. A job that has left the queue returns only by `retry`, and an
+ *   acknowledged cancellation or retry is in the log. Only the latest attempt records an outcome.
  * - Q5: Nothing is added while a job with the same id is in the queue, is dead-lettered or has its result kept,
  *   except by `replace`, which removes that job in the same write.
  * - Q6: `result` reports how a job with that id has ended, and returns the value of the attempt that completed it.
  * - Q7: A job is dead-lettered only after an UnrecoverableError, `maxAttempts` failures or `maxCrashes` interruptions
  *   in a row, and does not start again after them. Its final attempt runs beside no other suspect.
- * - Q8: At the end, the store holds no key of the queue.
+ * - Q8: At the end, the store holds no key of the queue except its settings.
+ * - Q15: A deferral counts as no failure, so it never dead-letters a job.
  */
 import type { CompletedStatus, JobRecord } from '../../../src/queue/records.js'
 import { suspectCrashes } from '../../../src/queue/suspects.js'
 import type { ViolationCode } from '../../violation.js'
-import type { PlannedJob, PlannedQueue } from '../queue-plan.js'
+import { type PlannedJob, type PlannedQueue, plannedJobOf } from '../queue-plan.js'
+import type { SimulatedProcess } from '../world.js'
 import type { NodeInvariants } from './checker.js'
 import type { Effect } from './effects.js'
-import { parseJobKey, queuePrefix } from './queue-keys.js'
+import { limitsPrefix, parseJobKey, queuePrefix, settingsPrefix } from './queue-keys.js'
 
 /** Followed by a stored id, this is the key that a job's handler writes. It sorts before all workload keys. */
 export const jobOutputPrefix = 'a-job/'
 /** Followed by the number of a job, this is the key that the transaction writes which adds the job. */
 export const jobReceiptPrefix = 'a-job-receipt/'
+/** Followed by the name of a job, this is the key that its handler writes in `complete`. */
+export const jobEffectPrefix = 'a-job-effect/'
 
-/** Names an attempt. Handlers write and return this name. The data of a job is its number in the plan. */
-export const attemptName = (job: number, attempt: number) => `${job}/${attempt}`
+/** Names a job. Its data is its number in the plan, except that all jobs of schedules have the same. */
+export function jobName({ data, occurrence }: Pick<JobRecord<number>, 'data' | 'occurrence'>): string {
+  return occurrence === undefined ? String(data) : `${occurrence.schedule}-${occurrence.atMs}`
+}
+
+/** Names an attempt. Handlers write and return this name. `retry` resets the numbers, but no claim's revision repeats. */
+export const attemptName = (job: string, attempt: number, revision: number) => `${job}/${attempt}@${revision}`
 
 /** One call of a handler. */
 export interface HandlerRun {
   /** `stopped` means that the handler threw because its signal had aborted. */
-  ending?: 'return' | 'throw' | 'unrecoverable' | 'stopped'
+  ending?: 'return' | 'throw' | 'unrecoverable' | 'defer' | 'stopped'
+  /** Whether the handler has called `complete`, which may commit before the handler ends, or although it fails. */
+  isCompleting?: boolean
+  process?: SimulatedProcess
   hasTimedOut?: boolean
   /** The attempts that were running in the same process when this one started, and whose signal had not aborted. */
   beside?: readonly string[]
@@ -45,6 +58,8 @@ interface Calls {
   cancelsRequested: number
   cancelsAcknowledged: number
   movesRequested: number
+  retriesRequested: number
+  retriesAcknowledged: number
   /** The values that `result` returned, and the codes of its errors. */
   readonly results: string[]
 }
@@ -79,7 +94,14 @@ export class JobLedger {
 
   callsOf(id: string): Calls {
     if (!this.#calls.has(id))
-      this.#calls.set(id, { cancelsRequested: 0, cancelsAcknowledged: 0, movesRequested: 0, results: [] })
+      this.#calls.set(id, {
+        cancelsRequested: 0,
+        cancelsAcknowledged: 0,
+        movesRequested: 0,
+        retriesRequested: 0,
+        retriesAcknowledged: 0,
+        results: [],
+      })
     return this.#calls.get(id)!
   }
 
@@ -103,14 +125,17 @@ export class JobLedger {
     }
     const added = new Set([...histories.values()].flatMap(({ added }) => [...added]))
     for (const [job, told] of this.adds) {
-      if (added.has(job) !== (told === 'added') || (typeof told === 'object' && !histories.has(told.duplicateOf)))
+      if (
+        added.has(String(job)) !== (told === 'added') ||
+        (typeof told === 'object' && !histories.has(told.duplicateOf))
+      )
         checker.violation('Q1', `The producer of job ${job} was told ${JSON.stringify(told)}, but the log disagrees`)
       if (typeof told === 'object') checker.reach('job-duplicate')
     }
     for (const [job, { inTransaction }] of this.jobs.entries()) {
-      if (inTransaction && added.has(job) !== checker.writes.has(jobReceiptPrefix + job))
+      if (inTransaction && added.has(String(job)) !== checker.writes.has(jobReceiptPrefix + job))
         checker.violation('Q1', `The transaction of job ${job} has taken effect in part`)
-      if (inTransaction && added.has(job)) checker.reach('job-in-transaction')
+      if (inTransaction && added.has(String(job))) checker.reach('job-in-transaction')
     }
     const claimed = new Map([...histories.values()].flatMap(({ claimed }) => [...claimed]))
     for (const [name, { beside = [] }] of this.runs) {
@@ -121,7 +146,7 @@ export class JobLedger {
           checker.violation('Q7', `The suspects ${name} and ${other} ran together, in a final attempt`)
       }
     }
-    const keys = this.keys()
+    const keys = this.keys().filter((key) => !key.startsWith(settingsPrefix) && !key.startsWith(limitsPrefix))
     if (keys.length > 0) checker.violation('Q8', `These keys of the queue remain: ${keys}`)
   }
 }
@@ -149,8 +174,8 @@ function changesById(writes: ReadonlyMap<string, readonly Effect[]>): Map<string
 
 /** Replays the changes of one stored id. Several jobs can have that id, one after another. */
 class JobHistory {
-  /** The numbers of the jobs that were added, and for each claimed attempt, the interruptions in a row before it. */
-  readonly added = new Set<number>()
+  /** The names of the jobs that were added, and for each claimed attempt, the interruptions in a row before it. */
+  readonly added = new Set<string>()
   readonly claimed = new Map<string, number>()
   readonly #ledger: JobLedger
   readonly #id: string
@@ -158,11 +183,13 @@ class JobHistory {
   readonly #results = new Set<string>()
   #job: QueuedJob | null = null
   #hasStatus = false
-  #isDeadLettered = false
+  /** The name of the job that is dead-lettered. */
+  #deadLetter: string | null = null
   #failures = 0
   #crashes = 0
   #moves = 0
   #cancellations = 0
+  #retries = 0
 
   constructor(ledger: JobLedger, id: string) {
     this.#ledger = ledger
@@ -176,7 +203,7 @@ class JobHistory {
   /** The name of the attempt that holds the job, or null. */
   get #attempt(): string | null {
     const job = this.#job
-    return job?.claim ? attemptName(job.record.data, job.record.attempts) : null
+    return job?.claim ? attemptName(jobName(job.record), job.record.attempts, job.claim) : null
   }
 
   get #run(): HandlerRun {
@@ -192,28 +219,34 @@ class JobHistory {
     else if (jobs.length > 0) this.#onRemoved(change)
     else if (failed?.value || status?.value) this.#fail('Q4', `revision ${revision} records an outcome without a job`)
     if (status !== undefined) this.#hasStatus = status.value !== null
-    if (failed !== undefined) this.#isDeadLettered = failed.value !== null
+    if (failed !== undefined) this.#deadLetter = failed.value && jobName(JSON.parse(failed.value))
   }
 
   get #maxAttempts(): number {
     const { jobs, options } = this.#ledger
-    return jobs[this.#job!.record.data]!.options.maxAttempts ?? options.maxAttempts
+    return plannedJobOf(jobs, this.#job!.record.data).options.maxAttempts ?? options.maxAttempts
   }
 
-  #onPut({ key, value, version, revision }: Effect, { jobs, failed }: Change): void {
+  #onPut({ key, value, version, revision }: Effect, { jobs, failed, cancelled }: Change): void {
     const { checker, maxCrashes } = this.#ledger
     const record = JSON.parse(value!) as JobRecord<number>
+    const name = jobName(record)
     const before = this.#job
+    const isDeadLettered = this.#deadLetter !== null
     const isClaim = version > 1 && record.attempts > 0
     const leavesOldKey = before !== null && !jobs.some((effect) => effect.key === before.key)
-    if (!this.added.has(record.data)) {
-      const isInUse = before !== null || this.#hasStatus || this.#isDeadLettered
-      const leavesOldJob = leavesOldKey || (this.#isDeadLettered && failed === undefined)
-      if (this.#ledger.jobs[record.data]!.options.replace ? leavesOldJob : isInUse)
-        this.#fail('Q5', `job ${record.data} was added at revision ${revision}, although the id was in use`)
+    if (!this.added.has(name)) {
+      const isInUse = before !== null || this.#hasStatus || isDeadLettered
+      const leavesOldJob = leavesOldKey || (isDeadLettered && failed === undefined)
+      if (plannedJobOf(this.#ledger.jobs, record.data).options.replace ? leavesOldJob : isInUse)
+        this.#fail('Q5', `job ${name} was added at revision ${revision}, although the id was in use`)
       if (isInUse) checker.reach('job-replaced')
-      this.added.add(record.data)
+      this.added.add(name)
       this.#failures = this.#crashes = 0
+    } else if (before === null && this.#deadLetter === name && failed?.value === null && record.attempts === 0) {
+      this.#retries++
+      this.#failures = this.#crashes = 0
+      checker.reach('job-revived')
     } else if (
       before?.record.data !== record.data ||
       leavesOldKey ||
@@ -223,14 +256,15 @@ class JobHistory {
     } else if (isClaim) {
       if (before.claim !== null) this.#onInterrupted()
       if (this.#crashes >= maxCrashes) this.#fail('Q7', `it starts again after ${this.#crashes} interruptions`)
-      this.claimed.set(attemptName(record.data, record.attempts), this.#crashes)
+      this.claimed.set(attemptName(name, record.attempts, revision), this.#crashes)
     } else if (before.claim === null || (record.crashes ?? 0) > this.#crashes) {
       if (before.claim !== null) this.#onInterrupted()
-      const hasSameDueTime = parseJobKey(key)!.dueMs === parseJobKey(before.key)!.dueMs
-      if (!hasSameDueTime) this.#moves++
-      checker.reach(hasSameDueTime ? 'job-promoted' : 'job-moved')
+      this.#onMoved(before, { key, record, claim: null })
     } else if (record.excused !== before.record.excused) {
-      checker.reach('job-released')
+      const isDeferral = !cancelled?.value && this.#run.ending === 'defer' && record.crashes === undefined
+      if (cancelled?.value) this.#retries++
+      if (isDeferral) this.#crashes = 0
+      checker.reach(cancelled?.value ? 'job-interrupted-by-retry' : isDeferral ? 'job-deferred' : 'job-released')
     } else {
       if (this.#run.ending === 'unrecoverable' && !this.#run.hasTimedOut)
         this.#fail('Q7', `attempt ${this.#attempt} is retried after an UnrecoverableError`)
@@ -238,6 +272,14 @@ class JobHistory {
       checker.reach('job-retried')
     }
     this.#job = { key, record, claim: isClaim ? revision : null }
+  }
+
+  #onMoved(before: QueuedJob, after: QueuedJob): void {
+    const [from, to] = [parseJobKey(before.key)!, parseJobKey(after.key)!]
+    // The group ledger judges these.
+    if (from.isInBacklog !== to.isInBacklog || before.record.isThrottled || after.record.isThrottled) return
+    if (from.dueMs !== to.dueMs) this.#moves++
+    this.#ledger.checker.reach(from.dueMs === to.dueMs ? 'job-promoted' : 'job-moved')
   }
 
   #onInterrupted(): void {
@@ -249,7 +291,10 @@ class JobHistory {
   #onFailed(): number {
     const { ending, hasTimedOut } = this.#run
     if (ending !== 'throw' && ending !== 'unrecoverable' && !hasTimedOut)
-      this.#fail('Q7', `attempt ${this.#attempt} is recorded as failed, but its ending was ${ending}`)
+      this.#fail(
+        ending === 'defer' ? 'Q15' : 'Q7',
+        `attempt ${this.#attempt} is recorded as failed, but its ending was ${ending}`,
+      )
     this.#crashes = 0
     return ++this.#failures
   }
@@ -278,7 +323,8 @@ class JobHistory {
       this.#results.add('QUEUE_JOB_CANCELLED')
       checker.reach(attempt === null ? 'job-cancelled-waiting' : 'job-cancelled-running')
     } else {
-      if (this.#run.ending !== 'return') this.#fail('Q1', `it is completed, but attempt ${attempt} has not returned`)
+      if (this.#run.ending !== 'return' && !this.#run.isCompleting)
+        this.#fail('Q1', `it is completed, but attempt ${attempt} has not returned`)
       const kept = status?.value ? (JSON.parse(status.value) as CompletedStatus).result : undefined
       if (kept !== (this.#job!.record.tracking?.keepResultMs ? attempt : undefined))
         this.#fail('Q6', `attempt ${attempt} completed it, but the kept result is ${kept}`)
@@ -289,7 +335,10 @@ class JobHistory {
   }
 
   checkCalls(): void {
-    const { cancelsRequested, cancelsAcknowledged, movesRequested, results } = this.#ledger.callsOf(this.#id)
+    const calls = this.#ledger.callsOf(this.#id)
+    const { cancelsRequested, cancelsAcknowledged, movesRequested, results } = calls
+    if (this.#retries > calls.retriesRequested) this.#fail('Q4', 'a job was retried or interrupted without a call')
+    if (this.#retries < calls.retriesAcknowledged) this.#fail('Q4', 'an acknowledged retry is not in the log')
     if (this.#moves > movesRequested) this.#fail('Q1', 'a due time has changed without a call')
     if (this.#cancellations > cancelsRequested) this.#fail('Q1', 'a job has disappeared without an outcome')
     if (this.#cancellations < cancelsAcknowledged) this.#fail('Q4', 'an acknowledged cancellation is not in the log')

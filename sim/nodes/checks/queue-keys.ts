@@ -27,3 +27,23 @@ export function parseJobKey(key: string): ParsedJobKey | undefined {
   if (id === undefined) return undefined
   return { id, dueMs: Number(due), isTimed: rank === '/', isInBacklog: backlog !== undefined }
 }
+
+/** Returns the group of a job with this stored id, if it has one. */
+export const groupOfId = (id: string): string | undefined => /^#\{(.*?)\}./.exec(id)?.[1]
+
+/** Returns a key that belongs to the job with this stored id. */
+export function keyOfJob(kind: 'taken' | 'failed' | 'cancelled', id: string): string {
+  return `${queuePrefix}${kind === 'cancelled' || groupOfId(id) === undefined ? '' : 'grouped/'}${kind}/${id}`
+}
+
+export const keyOfGroup = (kind: 'state' | 'limits', group: string): string =>
+  `${queuePrefix}grouped/${kind}/{${group}}`
+
+/** Returns the tag of a key with this prefix, or undefined for any other key. */
+export const tagAfter = (prefix: string, key: string): string | undefined =>
+  key.startsWith(`${prefix}{`) ? key.slice(prefix.length + 1, key.indexOf('}')) : undefined
+
+export const settingsPrefix = `${queuePrefix}config/`
+export const limitsPrefix = `${queuePrefix}grouped/limits/`
+export const statePrefix = `${queuePrefix}grouped/state/`
+export const schedulePrefix = `${queuePrefix}cron/`

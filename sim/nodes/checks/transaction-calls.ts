@@ -20,6 +20,7 @@ import { isKeyOfViews } from '../index-plan.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
+import { jobEffectPrefix } from './job-ledger.js'
 import { type ProgramRun, parseBalance } from './program-run.js'
 import { queuePrefix } from './queue-keys.js'
 
@@ -85,7 +86,10 @@ export class TransactionLedger {
   #onCommit(writes: Writes): void {
     const { commitOrder, violation } = this.#environment
     // The job ledger checks the transactions of the queue, and the index ledgers those of the views.
-    if ([...writes].some(([key]) => key.startsWith(queuePrefix) || isKeyOfViews(key))) return
+    if (
+      [...writes].some(([key]) => key.startsWith(queuePrefix) || key.startsWith(jobEffectPrefix) || isKeyOfViews(key))
+    )
+      return
     const description = describeWrites(writes)
     const found = this.#returned.get(description)
     if (found === undefined) return violation('X3', `A commit writes ${description}, which no function has written`)

@@ -1,16 +1,17 @@
 /**
- * The producers and workers of one queue. Producers add, replace, move and cancel jobs, also in transactions, and wait
- * for their results. Workers are closed
- * and started again, and some of their handlers keep making fenced writes after their signal has aborted. The job
- * ledger (`job-ledger.ts`) compares all of this with the log.
+ * The producers and workers of one queue. Producers add, replace, move, cancel and retry jobs, also in transactions,
+ * and wait for their results. Workers are closed and started again, and some of their handlers keep making fenced
+ * writes after their signal has aborted. The ledgers in `checks/` compare all of this with the log.
  *
  * - Q2: Two attempts of a job never both run with a signal that has not aborted, despite pauses and partitions.
+ *   Only a job without a group can start again before its handler has learnt that a client has interrupted it.
  * - Q8: Long after the last fault, the queue is empty, every call has ended, and every worker closes.
  * - Q9: Calls fail, and workers report errors, only for the documented reasons.
  */
 import {
   ClosedError,
   ConditionFailedError,
+  InvalidArgumentError,
   LeaseLostError,
   OutcomeUnknownError,
   OverloadedError,
@@ -20,19 +21,43 @@ import {
 import type { Runtime } from '../../../src/base/runtime.js'
 import { workOf } from '../../../src/base/store-work.js'
 import { pause } from '../../../src/base/waiting.js'
-import { UnrecoverableError } from '../../../src/queue/errors.js'
+import type { Transaction } from '../../../src/kv/transaction.js'
+import { RetryLater, UnrecoverableError } from '../../../src/queue/errors.js'
 import { storedIdOf } from '../../../src/queue/ids.js'
 import { Queue } from '../../../src/queue/queue.js'
 import type { ChangeJobOptions, Job, JobScope } from '../../../src/queue/types.js'
+import type { QueueWorker } from '../../../src/queue/worker.js'
 import type { Store } from '../../../src/view/store.js'
-import { attemptName, type HandlerRun, JobLedger, jobOutputPrefix, jobReceiptPrefix } from '../checks/job-ledger.js'
-import { parseJobKey, queueName } from '../checks/queue-keys.js'
+import { CompletionLedger } from '../checks/completion-ledger.js'
+import { GroupLedger } from '../checks/group-ledger.js'
+import { HandlerLimits, type HandlerSpan } from '../checks/handler-limits.js'
+import {
+  attemptName,
+  type HandlerRun,
+  JobLedger,
+  jobEffectPrefix,
+  jobName,
+  jobOutputPrefix,
+  jobReceiptPrefix,
+} from '../checks/job-ledger.js'
+import { parseJobKey, queueName, schedulePrefix } from '../checks/queue-keys.js'
+import { QueueLog } from '../checks/queue-log.js'
+import { ScheduleLedger } from '../checks/schedule-ledger.js'
 import { leaseDrift } from '../plan.js'
 import type { PlannedFault } from '../planned-events.js'
-import { keepMs, type PlannedJob, type PlannedQueue, type PlannedWorker } from '../queue-plan.js'
+import {
+  followUpOf,
+  keepMs,
+  type PlannedJob,
+  type PlannedQueue,
+  type PlannedWorker,
+  plannedJobOf,
+} from '../queue-plan.js'
+import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import type { SimulatedProcess } from '../world.js'
 import type { LockersEnvironment } from './lockers.js'
+import { runControl, undoControls } from './queue-controls.js'
 
 export interface QueuesEnvironment extends LockersEnvironment {
   inflict(fault: PlannedFault, victim: SimulatedNode): void
@@ -49,36 +74,66 @@ interface Application {
   readonly running: Map<string, AbortSignal>
   /** For each worker that has not finished closing, the function that closes it. */
   readonly workers: Set<() => void>
-  /** The number of producers whose calls have not ended. */
+  /** The number of producers and operators whose calls have not ended. */
   producers: number
 }
 
 /** The interval at which a planned worker checks whether it must be started again. */
 const pollIntervalUs = 100_000
+const firstWallClockMs = 1_700_000_000_000
+
+const nameOfAttempt = (job: Job<number>, { guard }: JobScope) => attemptName(jobName(job), job.attempt, guard.revision)
 
 export class NodeQueues {
   readonly ledger: JobLedger
   readonly #environment: QueuesEnvironment
   readonly #plan: PlannedQueue
+  readonly #log: QueueLog
+  readonly #groups: GroupLedger
+  readonly #limits: HandlerLimits
+  readonly #completions: CompletionLedger
   readonly #applications = new Map<SimulatedProcess, Application>()
-  /** The highest attempt of each job whose handler was called. */
-  readonly #latestAttempts = new Map<number, number>()
+  /** For each job, the revision of the latest claim whose handler was called. */
+  readonly #latestClaims = new Map<string, number>()
   #isStopped = false
   #isClosed = false
 
-  constructor(environment: QueuesEnvironment, plan: PlannedQueue) {
+  constructor(environment: QueuesEnvironment, plan: PlannedQueue, seams: Seams) {
     this.#environment = environment
     this.#plan = plan
     const { world, checker, home } = environment
     this.ledger = new JobLedger(checker, plan.options, environment.plan.jobs ?? [])
+    this.#log = new QueueLog(environment, seams)
+    this.#groups = new GroupLedger(environment, environment.plan, this.#log, this.ledger)
+    this.#limits = new HandlerLimits(environment, this.#log, this.#groups, environment.plan.clockDrift)
+    this.#completions = new CompletionLedger(environment, this.ledger.jobs, this.#log)
+    new ScheduleLedger(environment, this.#log)
     for (const worker of plan.workers) this.#keepWorking(home(worker.client), worker)
     for (const [number, job] of (environment.plan.jobs ?? []).entries())
-      world.schedule(job.atUs, () =>
-        this.#runOn(home(job.client), (application) => {
-          application.producers++
-          return this.#produce(application, job, number).finally(() => application.producers--)
-        }),
-      )
+      this.#callAt(job, (application) => this.#produce(application, job, number))
+    for (const control of environment.plan.queueControls ?? [])
+      this.#callAt(control, ({ queue, process }) => {
+        environment.trace(process.name, 'queue-control', JSON.stringify(control))
+        return runControl(queue, control, this.#groups, world.nowUs)
+      })
+  }
+
+  #callAt({ atUs, client }: { atUs: number; client: number }, call: (application: Application) => Promise<void>): void {
+    const { world, home } = this.#environment
+    world.schedule(atUs, () =>
+      this.#runOn(home(client), async (application) => {
+        if (this.#isStopped) return
+        application.producers++
+        await call(application).finally(() => application.producers--)
+      }),
+    )
+  }
+
+  /** Checks the queue at the end of a run, after all TTLs have expired. */
+  check(): void {
+    this.ledger.check()
+    this.#groups.check()
+    this.#limits.check()
   }
 
   /** Stops adding jobs, and makes the handlers end without pausing. */
@@ -86,14 +141,28 @@ export class NodeQueues {
     this.#isStopped = true
   }
 
-  /** Starts one more worker, because the planned ones may all be on nodes that have been removed. */
+  /** Starts one more worker, because the planned ones may all be on nodes that have been removed, and ends the pauses. */
   drainOn(home: SimulatedNode): void {
+    const { world } = this.#environment
+    const stoppedMs = firstWallClockMs + world.nowUs / 1000 + this.#jumpMs
+    let busy: SimulatedProcess | null = null
+    // A call with an unknown outcome may take effect at any time, so the passes go on.
+    const undo = () => {
+      if (this.#isClosed) return
+      if (!busy?.alive)
+        this.#runOn(home, async ({ queue, process }) => {
+          busy = process
+          await undoControls(queue, this.#log, stoppedMs).finally(() => (busy = null))
+        })
+      world.schedule(pollIntervalUs, undo)
+    }
+    if (this.#environment.plan.queueControls !== undefined) undo()
     this.#keepWorking(home, { concurrency: 8, closeAfterMs: null, closeTimeoutMs: null })
   }
 
-  /** The keys of the jobs that are waiting, delayed or running. */
+  /** The keys of the jobs that are waiting, delayed or running, and of the schedules. */
   get remaining(): string[] {
-    return this.ledger.keys().filter((key) => parseJobKey(key) !== undefined)
+    return this.ledger.keys().filter((key) => parseJobKey(key) !== undefined || key.startsWith(schedulePrefix))
   }
 
   /** Closes all workers permanently. */
@@ -145,15 +214,20 @@ export class NodeQueues {
     const { world } = this.#environment
     const process = home.process!
     const skewMs = world.stream(`queue clock ${home.name} ${home.incarnation}`).between(-1, 1) * this.#plan.clockSkewMs
-    const offsetMs = 1_700_000_000_000 + world.nowUs / 1000 + skewMs - process.nowMs()
+    const offsetMs = firstWallClockMs + world.nowUs / 1000 + skewMs - process.nowMs()
     return {
       nowMs: () => process.nowMs(),
-      wallClockMs: () => process.nowMs() + offsetMs,
+      wallClockMs: () => process.nowMs() + offsetMs + this.#jumpMs,
       random: () => process.random(),
       randomBytes: (length) => process.randomBytes(length),
       defer: (task) => process.defer(task),
       schedule: (delayMs, task) => process.schedule(delayMs, task),
     }
+  }
+
+  get #jumpMs(): number {
+    const { atUs = 0, byMs = 0 } = this.#plan.clockJump ?? {}
+    return this.#environment.world.nowUs >= atUs ? byMs : 0
   }
 
   readonly #onError = (error: unknown): void => {
@@ -163,21 +237,24 @@ export class NodeQueues {
   }
 
   async #produce({ kv, queue, process }: Application, job: PlannedJob, number: number): Promise<void> {
-    if (this.#isStopped) return
     const { checker, trace } = this.#environment
-    const { cancelAfterMs, move, inTransaction } = job
+    const { cancelAfterMs, move, retry, inTransaction } = job
     const { timeoutMs, replace, ...options } = job.options
     const change = <Result>(call: (scope: ChangeJobOptions) => Promise<Result>) =>
       inTransaction ? kv.transaction((transaction) => call({ transaction }), { timeoutMs }) : call({ timeoutMs })
     const add = async (scope: ChangeJobOptions) => {
-      const { id } = options
+      const { id, group } = options
       const added =
         id === undefined || replace
           ? { id: await queue.add(number, { ...options, ...scope, replace }), isNew: true }
-          : { id, isNew: await queue.tryAdd(number, { ...options, ...scope, id }) }
+          : {
+              id: group === undefined ? id : `${group}{}${id}`,
+              isNew: await queue.tryAdd(number, { ...options, ...scope, id }),
+            }
       if (added.isNew) scope.transaction?.put(jobReceiptPrefix + number, added.id)
       return added
     }
+    if (options.group !== undefined && !inTransaction) this.#groups.onAddCalled(process, options.group, number)
     const { id, isNew } = await change(add).catch((error: unknown) => {
       if (!(error instanceof OutcomeUnknownError)) this.ledger.adds.set(number, 'rejected')
       checker.reach(error instanceof OutcomeUnknownError ? 'job-in-doubt' : 'job-rejected')
@@ -194,7 +271,14 @@ export class NodeQueues {
     const reschedule = async ({ afterMs, delayMs }: NonNullable<typeof move>) => {
       await pause(process, afterMs)
       calls.movesRequested++
-      await change((scope) => queue.reschedule(id, { ...scope, delayMs }))
+      await change((scope) => queue.reschedule(id, { ...scope, delayMs })).catch((error: unknown) => {
+        if (!(error instanceof InvalidArgumentError && error.message.includes('waits for earlier jobs'))) throw error
+      })
+    }
+    const runAgain = async ({ afterMs, interrupt }: NonNullable<typeof retry>) => {
+      await pause(process, afterMs)
+      calls.retriesRequested++
+      if (await queue.retry(id, { interrupt, timeoutMs })) calls.retriesAcknowledged++
     }
     const awaitResult = async () => {
       try {
@@ -212,6 +296,7 @@ export class NodeQueues {
     await Promise.all([
       cancelAfterMs !== null && cancel(cancelAfterMs).catch(this.#onError),
       move !== undefined && reschedule(move).catch(this.#onError),
+      retry !== undefined && runAgain(retry).catch(this.#onError),
       options.keepResultMs !== undefined && awaitResult().catch(this.#onError),
     ])
   }
@@ -242,7 +327,10 @@ export class NodeQueues {
       error instanceof LeaseLostError
         ? checker.reach('job-claim-lost')
         : violation('Q9', `A worker reported an unexpected error: ${describeError(error)}`)
-    const worker = queue.work((job, scope) => this.#handle(application, job, scope), { concurrency, onError })
+    const worker: QueueWorker = queue.work((job, scope) => this.#handle(application, worker, job, scope), {
+      concurrency,
+      onError,
+    })
     let close = () => {}
     await new Promise<void>((resolve) => {
       close = resolve
@@ -253,12 +341,12 @@ export class NodeQueues {
     workers.delete(close)
   }
 
-  async #handle(application: Application, job: Job<number>, scope: JobScope): Promise<string> {
-    const { plan, trace, inflict, violation } = this.#environment
+  async #handle(application: Application, worker: QueueWorker, job: Job<number>, scope: JobScope): Promise<string> {
+    const { world, plan, trace, inflict, violation } = this.#environment
     const { process, home, running } = application
-    const planned = plan.jobs![job.data]!
-    const name = attemptName(job.data, job.attempt)
-    const run: HandlerRun = {}
+    const planned = plannedJobOf(this.ledger.jobs, job.data)
+    const name = nameOfAttempt(job, scope)
+    const run: HandlerRun = { process }
     // A process that was killed in the middle of its code still runs its microtasks.
     if (!process.alive) return name
     trace(process.name, 'job-started', name)
@@ -266,8 +354,10 @@ export class NodeQueues {
     this.ledger.runs.set(name, run)
     run.beside = [...running].filter(([, signal]) => !signal.aborted).map(([other]) => other)
     running.set(name, scope.signal)
+    const span = { attempt: name, group: job.group, worker, startUs: world.nowUs, endUs: world.nowUs }
+    this.#limits.spans.push(span)
     // Claims assume bounded clock drift.
-    if (plan.clockDrift <= leaseDrift) this.#pollSignal(process, job, run, scope.signal)
+    if (plan.clockDrift <= leaseDrift) this.#pollSignal(process, job, scope, run, span)
     const { jobTimeoutMs } = planned.options
     // This timer fires just before that of the worker.
     if (jobTimeoutMs !== undefined) process.schedule(jobTimeoutMs - 1, () => (run.hasTimedOut = !run.ending))
@@ -276,12 +366,37 @@ export class NodeQueues {
     const ending = planned.endings[job.attempt - 1] ?? planned.endings.at(-1)!
     if (ending === 'poison' && !isStopped && process.alive)
       inflict({ kind: 'kill', atUs: 0, node: 0, group: 0, amount: 0, durationUs: pollIntervalUs }, home)
+    let outcome: HandlerRun['ending'] = isStopped ? 'stopped' : ending === 'poison' ? 'return' : ending
+    if (outcome === 'return' && planned.completes) {
+      run.isCompleting = true
+      if (!(await this.#complete(application, planned, job, scope))) outcome = 'throw'
+    }
     running.delete(name)
-    run.ending = isStopped ? 'stopped' : ending === 'poison' ? 'return' : ending
+    run.ending = outcome
     trace(process.name, 'job-ended', `${name} ${run.ending}`)
     if (run.ending === 'return') return name
+    if (run.ending === 'defer') throw new RetryLater({ delayMs: planned.durationMs })
     // The queue stores the stack of a thrown object, and a real stack contains the path of the checkout.
     throw run.ending === 'unrecoverable' ? Object.assign(new UnrecoverableError(name), { stack: name }) : name
+  }
+
+  /** Runs the transaction of a handler, and resolves to whether the call has succeeded. */
+  async #complete({ queue }: Application, { followUp }: PlannedJob, job: Job<number>, scope: JobScope) {
+    const attempt = nameOfAttempt(job, scope)
+    const write = async (transaction: Transaction) => {
+      transaction.put(jobEffectPrefix + jobName(job), attempt)
+      if (followUp !== undefined) await queue.add(followUpOf(job.data), { ...followUp, transaction })
+      return attempt
+    }
+    try {
+      await scope.complete(write)
+    } catch (error) {
+      if (!(error instanceof ConditionFailedError)) this.#onError(error)
+      if (!(error instanceof OutcomeUnknownError)) this.#completions.onEnded(jobName(job), attempt, false)
+      return false
+    }
+    this.#completions.onEnded(jobName(job), attempt, true)
+    return true
   }
 
   /** Does the work of a handler. Resolves to true if it stopped because its signal had aborted. */
@@ -293,7 +408,7 @@ export class NodeQueues {
     for (;;) {
       if (heedsSignal && scope.signal.aborted) return true
       if (writes)
-        await kv.put(jobOutputPrefix + storedIdOf(job.id), attemptName(job.data, job.attempt), options).then(
+        await kv.put(jobOutputPrefix + storedIdOf(job.id), nameOfAttempt(job, scope), options).then(
           () => checker.reach('job-write'),
           (error) =>
             error instanceof ConditionFailedError ? checker.reach('job-write-refused') : this.#onError(error),
@@ -303,14 +418,21 @@ export class NodeQueues {
     }
   }
 
-  /** Checks Q2 from within the handler's process, because reading a signal can abort it. */
-  #pollSignal(process: SimulatedProcess, { data, attempt }: Job<number>, run: HandlerRun, signal: AbortSignal): void {
+  /** Checks Q2 and extends the span from within the handler's process, because reading a signal can abort it. */
+  #pollSignal(process: SimulatedProcess, job: Job<number>, scope: JobScope, run: HandlerRun, span: HandlerSpan): void {
+    const { world, violation } = this.#environment
+    const { revision } = scope.guard
+    let polledUs = world.nowUs
     const poll = () => {
-      if (run.ending !== undefined || signal.aborted) return
-      const latest = Math.max(attempt, this.#latestAttempts.get(data) ?? 0)
-      this.#latestAttempts.set(data, latest)
-      if (latest > attempt)
-        this.#environment.violation('Q2', `Job ${data} has started attempt ${latest}, but ${attempt} is not aborted`)
+      if (run.ending !== undefined || run.isCompleting || scope.signal.aborted) return
+      // After a pause, this timer may run just before the one that notices the loss of the permits.
+      span.endUs = polledUs
+      polledUs = world.nowUs
+      const name = `${job.id} ${jobName(job)}`
+      const latest = Math.max(revision, this.#latestClaims.get(name) ?? 0)
+      this.#latestClaims.set(name, latest)
+      if (latest > revision && !(job.group === undefined && this.#log.stopped.has(span.attempt)))
+        violation('Q2', `The attempt of revision ${latest} has started, but ${span.attempt} is not aborted`)
       process.schedule(this.#plan.options.leaseMs / 20, poll)
     }
     poll()

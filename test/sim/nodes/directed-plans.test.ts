@@ -1,7 +1,7 @@
 /** Tests that the product passes every directed plan, so that only an injected bug makes one fail. */
 
 import { expect } from 'chai'
-import { directedPlan, directedPlanNames } from '../../../sim/nodes/bugs/directed-plans.js'
+import { type DirectedPlanName, directedPlan, directedPlanNames } from '../../../sim/nodes/bugs/directed-plans.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 
 const stopSituations = [
@@ -10,12 +10,31 @@ const stopSituations = [
   ['stopsWithWipedDisks', 'learner'],
   ['stopsBesideMetaGroup', 'node-down'],
 ] as const
+/** The states that each plan with the queue's controls must reach within a few seeds. */
+const queueSituations = [
+  ['busyJobGroups', ['job-admitted-from-backlog', 'job-returned-to-backlog', 'job-throttled', 'job-revived']],
+  ['stoppedGroupJobs', ['job-group-stopping', 'job-group-concurrent', 'job-interrupted-by-retry']],
+  ['limitedQueue', ['job-concurrency-used', 'job-queue-rated', 'job-group-rated']],
+  ['completingJobs', ['job-transaction-refused', 'job-followed-in-group', 'job-deferred']],
+  ['schedules', ['job-missed-with-all', 'job-missed-with-latest', 'job-missed-with-skip']],
+] as const
 const withOwnTest: readonly string[] = [
   'corruptLeaders',
   'lists',
   'indexReleases',
-  ...stopSituations.map(([name]) => name),
+  ...[...stopSituations, ...queueSituations].map(([name]) => name),
 ]
+
+/** Runs seeds of a plan until they have reached all the states. */
+async function expectReached(name: DirectedPlanName, states: readonly string[]): Promise<void> {
+  const missing = new Set(states)
+  for (let seed = 1; seed <= 20 && missing.size > 0; seed++) {
+    const { violation, reached } = await runNodeSimulation({ seed, plan: directedPlan(name, seed) })
+    expect(violation).to.equal(null)
+    for (const state of Object.keys(reached)) missing.delete(state)
+  }
+  expect([...missing]).to.deep.equal([])
+}
 
 describe('the node simulator with a directed plan and no bug', function () {
   this.timeout(600_000)
@@ -31,15 +50,11 @@ describe('the node simulator with a directed plan and no bug', function () {
   })
 
   for (const [name, situation] of stopSituations)
-    it(`gets both answers from checkStop in ${name}`, async () => {
-      const missing = new Set([`stop-safe-with-${situation}`, `stop-unsafe-with-${situation}`])
-      for (let seed = 1; seed <= 20 && missing.size > 0; seed++) {
-        const { violation, reached } = await runNodeSimulation({ seed, plan: directedPlan(name, seed) })
-        expect(violation).to.equal(null)
-        for (const state of Object.keys(reached)) missing.delete(state)
-      }
-      expect([...missing]).to.deep.equal([])
-    })
+    it(`gets both answers from checkStop in ${name}`, () =>
+      expectReached(name, [`stop-safe-with-${situation}`, `stop-unsafe-with-${situation}`]))
+
+  for (const [name, states] of queueSituations)
+    it(`finds no violation in ${name}, and reaches its situations`, () => expectReached(name, states))
 
   it('finds every value in a repaired index after 0.4.0 and other functions have written', async () => {
     const { violation, reached } = await runNodeSimulation({ seed: 1, plan: directedPlan('indexReleases', 1) })
