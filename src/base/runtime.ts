@@ -70,12 +70,22 @@ export interface Runtime {
 /** The longest delay that a Node.js timer accepts. With a longer delay, the timer fires immediately. */
 const longestTimerMs = 2 ** 31 - 1
 
+let unusedRandom = Buffer.alloc(0)
+
+/** A call of the generator has a high fixed cost, and each queue job needs an id, so it fills a buffer. */
+function takeRandomBytes(length: number): Uint8Array {
+  if (unusedRandom.length < length) unusedRandom = randomBytes(Math.max(length, 4096))
+  const bytes = new Uint8Array(unusedRandom.subarray(0, length))
+  unusedRandom = unusedRandom.fill(0, 0, length).subarray(length)
+  return bytes
+}
+
 /** The real clock, random source and event loop. Its timers keep neither the process nor a caller's context alive. */
 export const systemRuntime: Runtime = {
   nowMs,
   wallClockMs,
   random: () => Math.random(),
-  randomBytes: (length) => new Uint8Array(randomBytes(length)),
+  randomBytes: takeRandomBytes,
   defer: (task) => {
     detachedTimer(() => setImmediate(task))
   },

@@ -1,5 +1,6 @@
 /** Opens the queue that a command names, and tells whether the store knows that name. */
 import type { WaitOptions } from '../kv/kv.js'
+import { tagOfString } from '../protocol/keys/sharding.js'
 import type { Queue } from '../queue/index.js'
 import { QueueRecords } from '../queue/records.js'
 import { withKv } from './client.js'
@@ -11,6 +12,8 @@ export interface NamedQueue {
   readonly wait: WaitOptions
   /** Resolves to a message if the queue has no keys. An idle queue and a misspelled name look alike. */
   absence(): Promise<string | undefined>
+  /** Resolves to the job groups that have settings of their own. */
+  overrides(): Promise<{ name: string; settings: unknown }[]>
 }
 
 export async function withQueue<Result>(
@@ -25,7 +28,12 @@ export async function withQueue<Result>(
       (await kv.count({ ...wait, prefix: new QueueRecords(kv, name).prefix, limit: 1 })) === 0
         ? `No queue named "${name}" has jobs, settings or schedules: see quorate queues`
         : undefined
-    return run({ queue: new Queue(kv, name), wait, absence })
+    const overrides = () => {
+      const { json, groupedPrefix } = new QueueRecords(kv, name)
+      const entries = json.scan({ ...wait, prefix: `${groupedPrefix}limits/` })
+      return Array.fromAsync(entries, ({ key, value }) => ({ name: tagOfString(key)!, settings: value }))
+    }
+    return run({ queue: new Queue(kv, name), wait, absence, overrides })
   })
 }
 

@@ -38,7 +38,7 @@ export const queue: Command = {
     }
     const selection = {
       state: state as JobState | undefined,
-      group,
+      ...(group !== undefined && { group }),
       cursor,
       limit: integerOption(cliOptions, 'limit', 1),
     }
@@ -143,7 +143,10 @@ export const retry: Command = {
       for (const id of isAll ? await idsByFailure(named) : given) {
         if (await named.queue.retry(id, { ...named.wait, interrupt })) count++
         else if (!isAll)
-          warn('retry', `The queue "${name}" has no dead-lettered ${interrupt ? 'or running ' : ''}job "${id}"`)
+          warn(
+            'retry',
+            `The queue "${name}" has no dead-lettered ${interrupt ? 'or running ' : ''}job "${id}"${interrupt ? '' : ': pass --interrupt for a running one'}`,
+          )
       }
     })
     if (isAll && count === 0) warn('retry', `No queue named "${name}" has dead-lettered jobs: see quorate queues`)

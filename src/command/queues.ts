@@ -1,5 +1,4 @@
 /** The commands `queues`, `pause` and `resume`, which concern whole queues and job groups. */
-import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { QueueSummary, ScheduleInfo } from '../queue/index.js'
 import { storeOptions, withKv } from './client.js'
@@ -11,22 +10,17 @@ import { warn } from './terminal.js'
 export const queues: Command = {
   usage: '[<queue>] --seeds <address>,…',
   summary: 'Lists the queues with their numbers of jobs, or shows one queue with its settings and schedules.',
-  options: {
-    ...storeOptions,
-    group: 'with <queue>: also show the settings that this job group overrides',
-    json: 'print one line of JSON for each queue',
-  },
+  options: { ...storeOptions, json: 'print one line of JSON for each queue' },
   flags: ['json'],
   arguments: 0,
   more: 1,
-  examples: ['quorate queues --seeds 127.0.0.1:7001', 'quorate queues mails --group example.org --local ./data'],
+  examples: ['quorate queues --seeds 127.0.0.1:7001', 'quorate queues mails --local ./data'],
   async run([name], cliOptions, print) {
-    const { group, json } = cliOptions
+    const { json } = cliOptions
     if (name !== undefined) {
-      const details = await withQueue(name, cliOptions, (named) => readDetails(named, group))
+      const details = await withQueue(name, cliOptions, readDetails)
       return json ? JSON.stringify(details) : detailLines(details).map(printable).join('\n')
     }
-    if (group !== undefined) throw new InvalidArgumentError('The argument <queue> is missing, which --group needs')
     const { listQueues } = await import('../queue/index.js')
     for (const summary of await withKv(cliOptions, (kv) => listQueues(kv, timeoutOf(cliOptions))))
       await print(json ? JSON.stringify(summary) : printable(summaryLine(summary)))
@@ -34,17 +28,16 @@ export const queues: Command = {
   },
 }
 
-async function readDetails(named: NamedQueue, group: string | undefined) {
+async function readDetails(named: NamedQueue) {
   const { queue, wait } = named
   await checkPresence(named)
-  const [counts, settings, schedules, overrides] = await Promise.all([
+  const [counts, settings, schedules, groups] = await Promise.all([
     queue.counts(wait),
     queue.configuration(wait),
     queue.schedules(wait),
-    group === undefined ? undefined : queue.configuration({ ...wait, group }),
+    named.overrides(),
   ])
-  const ofGroup = overrides && { name: group, settings: overrides }
-  return { name: queue.name, ...counts, paused: settings.paused === true, settings, group: ofGroup, schedules }
+  return { name: queue.name, ...counts, paused: settings.paused === true, settings, groups, schedules }
 }
 
 function summaryLine(summary: QueueSummary): string {
@@ -56,11 +49,11 @@ function summaryLine(summary: QueueSummary): string {
 }
 
 function detailLines(details: Awaited<ReturnType<typeof readDetails>>): string[] {
-  const { settings, group, schedules } = details
+  const { settings, groups, schedules } = details
   return [
     summaryLine(details),
     `  settings: ${JSON.stringify(settings)}`,
-    ...(group === undefined ? [] : [`  settings of the group ${group.name}: ${JSON.stringify(group.settings)}`]),
+    ...groups.map((group) => `  settings of the group ${group.name}: ${JSON.stringify(group.settings)}`),
     ...schedules.map(scheduleLine),
   ]
 }

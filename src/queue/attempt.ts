@@ -9,10 +9,11 @@
 
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
-import { checkFinished, checkSurplus } from '../base/options/options.js'
+import { checkSurplus } from '../base/options/options.js'
+import type { Cancel } from '../base/runtime.js'
 import { tracing } from '../base/tracing.js'
 import type { Claim, ClaimContext } from './claim.js'
-import { deferralOf, failureOf, jobError } from './errors.js'
+import { checkResult, deferralOf, failureOf, jobError } from './errors.js'
 import { groupOf, publicIdOf } from './ids.js'
 import { dueOf } from './options.js'
 import { noOutcome, type Outcome } from './outcomes.js'
@@ -28,6 +29,7 @@ export class Attempt {
   isRunning = true
   readonly #context: ClaimContext
   readonly #claim: Claim
+  readonly #timers: Cancel[] = []
   #isDecided = false
   readonly #resolve: (outcome: Outcome) => void
 
@@ -45,7 +47,8 @@ export class Attempt {
       claim.abort(error)
       this.#resolve(outcomes.failed(job, record, failureOf(error.message)))
     }
-    const cancelTimeout = Number.isFinite(timeoutMs) ? runtime.schedule(timeoutMs, timeOut) : undefined
+    if (Number.isFinite(timeoutMs)) this.#timers.push(runtime.schedule(timeoutMs, timeOut))
+    claim.onCancelled = () => this.#onCancelled()
     const { promise, resolve } = Promise.withResolvers<Outcome>()
     this.outcome = promise
     this.#resolve = (outcome) => {
@@ -53,7 +56,7 @@ export class Attempt {
       if (this.#isDecided) return
       this.#isDecided = true
       span?.end()
-      cancelTimeout?.()
+      for (const cancel of this.#timers) cancel()
     }
     const handler = () => this.#call(run, id)
     const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
@@ -61,6 +64,12 @@ export class Attempt {
       (result) => this.#resolve(outcomes.completed(job, record, result)),
       (error: unknown) => this.#resolve(this.#outcomeOfError(error)),
     )
+  }
+
+  /** The handler of a job that was cancelled or interrupted may hang. It keeps its slot for at most `leaseMs`. */
+  #onCancelled(): void {
+    const { runtime, settings } = this.#context
+    if (!this.#isDecided) this.#timers.push(runtime.schedule(settings.leaseMs, () => this.#resolve(noOutcome)))
   }
 
   /** Returns the job to the queue without waiting for the handler. */
@@ -91,7 +100,7 @@ export class Attempt {
       },
     }
     try {
-      const result = checkFinished(await run(job, scope), 'The handler')
+      const result = checkResult(await run(job, scope), 'The handler')
       return claim.completion === undefined ? result : await claim.completion
     } catch (error) {
       await claim.completion?.catch(() => {})

@@ -13,7 +13,7 @@ import { inBackground } from '../base/background.js'
 import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
 import { HeldTime, selfCheckingSignal } from '../base/held-time.js'
 import { waitShape, work } from '../base/options/option-kinds.js'
-import { checkArgument, checkFinished, checkOptions } from '../base/options/options.js'
+import { checkArgument, checkOptions } from '../base/options/options.js'
 import { isTransient, retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
@@ -22,7 +22,7 @@ import { pause } from '../base/waiting.js'
 import type { BatchOperation, Fence, KeyValue, WaitOptions } from '../kv/kv.js'
 import type { TransactionFunction } from '../kv/transaction.js'
 import { conditionOf } from './access.js'
-import { describeJob, jobError } from './errors.js'
+import { checkResult, describeJob, jobError } from './errors.js'
 import type { GroupStarts, TooEarly } from './groups/group-starts.js'
 import { publicIdOf } from './ids.js'
 import { heldFraction, renewalsPerLease, type Settings } from './options.js'
@@ -59,7 +59,7 @@ export async function claimJob(
 ): Promise<Claim | TooEarly | null> {
   const { records, runtime, settings, rivals, batcher, groupStarts, closing: signal } = context
   const claimKey = records.claimKey(job.id)
-  const record: JobRecord = { ...previous, attempts: previous.attempts + 1, isThrottled: undefined }
+  const record: JobRecord = { ...previous, attempts: previous.attempts + 1 }
   const start = formatStart({ startedMs: Math.floor(runtime.wallClockMs()), worker: workOf(records.kv).processName })
   const value = Buffer.from(rivals.newNonce() + start)
   const write = {
@@ -84,6 +84,7 @@ export async function claimJob(
 
 export class Claim {
   readonly guard: Fence
+  onCancelled: (() => void) | undefined
   readonly #context: ClaimContext
   readonly #start: string
   /** Created on first use, because a signal costs more than the rest of a claim. */
@@ -160,6 +161,7 @@ export class Claim {
 
   cancel(): void {
     this.abort(jobError('QUEUE_JOB_CANCELLED', `${this.description} was cancelled or interrupted`))
+    this.onCancelled?.()
   }
 
   #stopRenewing(): void {
@@ -235,7 +237,7 @@ export class Claim {
     try {
       const { result, isRecorded } = await records.kv.transaction(
         async (tx) => {
-          const result = checkFinished(await run(tx), 'The function of `complete`')
+          const result = checkResult(await run(tx), 'The function of `complete`')
           const outcome = outcomes.completed(this.job, this.record, result)
           // This writes nothing if the function has cancelled or replaced the job itself.
           const write = this.#writeOf(writesOf(outcome.alternatives[0], undefined), true)

@@ -19,7 +19,7 @@ import { isDue } from './due.js'
 import { groupOf } from './ids.js'
 import type { QueueConfiguration } from './limits/types.js'
 import { nextStart, type Page, readPage } from './pages.js'
-import { type JobKey, QueueRecords, queuesPrefix, startOfClaim } from './records.js'
+import { endOf, type JobKey, QueueRecords, queuesPrefix, startOfClaim } from './records.js'
 import type { JobCounts, QueueSummary } from './types.js'
 
 /** What the store can count. The due ones include the running jobs. */
@@ -56,7 +56,7 @@ class Tally {
   /** The key of a copy of the queue's settings, if it has any. */
   configurationKey: string | undefined
   readonly claimed = new Set<string>()
-  /** The due jobs that may have a claim. Claims are read after the jobs. */
+  /** The due jobs that may have a claim. */
   readonly #started: JobKey[] = []
   #oldestDueMs: number
 
@@ -113,7 +113,9 @@ class Tally {
     const isDelayed = !isDue(job, wallClockMs)
     // The oldest waiting job may be behind the running ones, and delayed jobs behind those of a clock that is ahead.
     if (!isDelayed && (version > 1 || job.dueMs > wallClockMs)) return noSkip
-    const to = isDelayed ? records.endOfLane(job) : records.positionInLane(job, Math.floor(wallClockMs) + 1)
+    const to = isDelayed
+      ? records.endOfDelayed(job, wallClockMs)
+      : records.positionInLane(job, Math.floor(wallClockMs) + 1)
     return { to, ranges: [{ counter: isDelayed ? delayed : due, range: { gt: job.key, lt: to } }] }
   }
 
@@ -152,9 +154,6 @@ class Tally {
 function countersOf({ kind }: JobKey): readonly [due: Counter, delayed: Counter] {
   return kind === 'placed' || kind === 'backlog' ? ['dueInGroups', 'delayedInGroups'] : ['due', 'delayed']
 }
-
-/** Returns the end of a prefix that ends with a slash. "0" is the next character. */
-const endOf = (prefix: string): string => `${prefix.slice(0, -1)}0`
 
 /** Reads partitions page by page, and adds their keys to the tallies of their queues. */
 class CountingPass {

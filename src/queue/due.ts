@@ -40,4 +40,13 @@ export function dueAfter(runtime: Runtime, delayMs: number): Due {
 /** Keeps the position of a job whose time has come, and makes it immediate. */
 export const dueAgain = ({ dueMs, rank }: Due): Due => ({ dueMs, rank: Math.max(rank, 0) })
 
-export const isDue = ({ dueMs, rank }: Due, wallClockMs: number): boolean => rank !== timed || dueMs <= wallClockMs
+/**
+ * A job that waits for longer than its lane allows was delayed by a clock that is ahead. Only lanes of jobs that wait
+ * for a rate have such a limit, because their claims check the rate again.
+ */
+export function isDue(
+  { dueMs, rank, maxWaitMs }: Due & { maxWaitMs?: number | undefined },
+  wallClockMs: number,
+): boolean {
+  return rank !== timed || dueMs <= wallClockMs || (maxWaitMs !== undefined && dueMs > wallClockMs + maxWaitMs)
+}

@@ -24,7 +24,7 @@ import { describeGroup, describeJob } from './errors.js'
 import { groupOf, publicIdOf } from './ids.js'
 import type { Location, Queued } from './inspection.js'
 import { decodeUnclaimed } from './outcomes.js'
-import type { JobRecord, QueueRecords } from './records.js'
+import type { QueueRecords } from './records.js'
 import type { ChangeJobOptions } from './types.js'
 
 /** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
@@ -168,8 +168,7 @@ export function stopOf(records: QueueRecords, { job, entry }: Queued): BatchOper
 
 /** Returns the writes that give an unclaimed job another due time. */
 export function moveOf(records: QueueRecords, { job, entry }: Queued, due: Due): BatchOperation[] {
-  const record: JobRecord = { ...decodeUnclaimed(records, entry), isThrottled: undefined }
-  const puts = records.enqueue(job.id, due, record)
+  const puts = records.enqueue(job.id, due, decodeUnclaimed(records, entry))
   // A transaction would rewrite the key in place, which looks like a claim.
   return puts[0]!.put === job.key ? [] : [{ delete: job.key }, ...puts]
 }

@@ -1,7 +1,7 @@
 /** The errors of queues, and the conversion of whatever a job handler throws into text. */
 import { inspect } from 'node:util'
 import { InvalidArgumentError, isError, messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
-import { checkOptions, checkSurplus } from '../base/options/options.js'
+import { checkFinished, checkOptions, checkSurplus } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
 import { queueShapes } from './option-shapes.js'
 import { checkDue } from './options.js'
@@ -93,6 +93,14 @@ export function deferralOf(thrown: unknown): DueOptions | undefined {
   } catch {
     return undefined
   }
+}
+
+/**
+ * Returns what a handler's function has returned. A RetryLater is thrown, because its job must not count as completed.
+ */
+export function checkResult<Result>(result: Result, subject: string): Result {
+  if (deferralOf(result) !== undefined) throw result
+  return checkFinished(result, subject)
 }
 
 /** Returns the message of a thrown value, followed by those of its causes that it does not quote. It is never empty. */

@@ -15,7 +15,7 @@ import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { ownWatch } from '../base/store-work.js'
 import { pause, waitAtMost } from '../base/waiting.js'
-import type { Watch, WatchPut } from '../kv/kv.js'
+import type { Watch, WatchOptions, WatchPut } from '../kv/kv.js'
 import { partitionOf, partitionsOf } from '../kv/partitions.js'
 import { Candidates } from './candidates.js'
 import { isDue } from './due.js'
@@ -69,7 +69,7 @@ export class JobFinder {
   readonly #postponed = new Map<string, number>()
   /** The jobs that wait in memory for their group to allow a start. */
   readonly #snoozed = new Set<string>()
-  #watch: { readonly prefix: string; readonly events: Watch } | null = null
+  #watch: { readonly isWhole: boolean; readonly events: Watch } | null = null
   #hasBacklog = false
   #hasSeenGroups = false
   #isTurnOfGroups = false
@@ -266,21 +266,21 @@ export class JobFinder {
   /** Beside a backlog of other jobs, the groups are still watched, or each would run one job for each search. */
   #adjustWatch(): void {
     const { records, signal } = this.#options
-    const groupsOnly = this.#hasSeenGroups && !this.#grouped.isCutOff ? records.grouped.jobs : undefined
-    const prefix = this.#hasBacklog ? groupsOnly : records.prefix
-    if (prefix === this.#watch?.prefix) return
+    const groupsOnly = this.#hasSeenGroups && !this.#grouped.isCutOff ? { prefix: records.grouped.jobs } : undefined
+    const range = this.#hasBacklog ? groupsOnly : records.watchedRange
+    if (range !== undefined && this.#watch?.isWhole === !this.#hasBacklog) return
     inBackground(this.#watch?.events.close())
     this.#watch = null
-    if (prefix !== undefined && !signal.aborted) inBackground(this.#follow(prefix))
+    if (range !== undefined && !signal.aborted) inBackground(this.#follow(range, !this.#hasBacklog))
   }
 
   /** Keeps the candidates current until the watch is closed. */
-  async #follow(prefix: string): Promise<void> {
+  async #follow(range: WatchOptions, isWhole: boolean): Promise<void> {
     const { records, runtime, signal } = this.#options
     let watch: Watch | undefined
     try {
-      watch = ownWatch(records.kv.watch({ prefix, signal }))
-      this.#watch = { prefix, events: watch }
+      watch = ownWatch(records.kv.watch({ ...range, signal }))
+      this.#watch = { isWhole, events: watch }
       // The sweep finds what changed before the watch began.
       whenReady(runtime, watch, () => this.sweep())
       await this.#consume(watch)
@@ -308,7 +308,6 @@ export class JobFinder {
         else if (claimedId !== lastDeletedId) this.sweep()
         continue
       }
-      if (job.kind === 'backlog') continue
       this.#listOf(job).remove(key)
       if (event.type === 'delete') lastDeletedId = job.id
       // A transaction that replaces a tracked job may rewrite it in place.

@@ -15,7 +15,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { Runtime } from '../base/runtime.js'
 import { formatTag, hasTag, tagOfString } from '../protocol/keys/sharding.js'
-import { type Due, ranksPerMs } from './due.js'
+import { type Due, dueNow, ranksPerMs } from './due.js'
 
 const maxIdLength = 500
 const maxGroupLength = 200
@@ -76,8 +76,14 @@ export function checkGroup(group: string): void {
     throw new InvalidArgumentError(`Expected \`group\` to be valid Unicode without braces, got ${describe(group)}`)
 }
 
+/** Generated ids sort by time, so that the dead letters and results of a group are listed in its order. */
+function newIdInGroup(runtime: Runtime): string {
+  const { dueMs, rank } = dueNow(runtime)
+  return (dueMs * ranksPerMs + rank).toString(16).padStart(14, '0') + randomHex(runtime, 9)
+}
+
 /** Returns the public id of a job of a group. The given id may be a public one already. */
-export function groupedIdOf(runtime: Runtime, group: string, id = randomHex(runtime, 12)): string {
+export function groupedIdOf(runtime: Runtime, group: string, id = newIdInGroup(runtime)): string {
   checkGroup(group)
   const prefix = group + groupMark
   const own = id.startsWith(prefix) ? id.slice(prefix.length) : id

@@ -158,7 +158,7 @@ function absentJobError(description: string, id: string, wasQueued: boolean): Er
   if (parsePlainId(id) !== undefined) return notKeptError(description)
   return jobError(
     'QUEUE_JOB_NOT_FOUND',
-    `${description} does not exist: it was never added, was cancelled, or has completed and its result is not kept`,
+    `${description} does not exist: it was never added, was cancelled, or has completed and its result is not kept. Use the id that \`add\` has returned`,
   )
 }
 

@@ -172,7 +172,7 @@ export class JobList {
   /** Returns a key up to which the rest of a job's lane has no wanted jobs. */
   #endOfState(job: JobKey, state: JobState): string {
     const records = this.#records
-    if (state === 'delayed') return records.endOfLane(job)
+    if (state === 'delayed') return records.endOfDelayed(job, this.#runtime.wallClockMs())
     return this.#state === 'delayed' ? records.positionInLane(job, Math.floor(this.#runtime.wallClockMs()) + 1) : ''
   }
 

@@ -2,6 +2,7 @@
 import {
   boolean,
   callback,
+  defined,
   number,
   required,
   runtime,
@@ -15,6 +16,8 @@ import {
 } from '../base/options/option-kinds.js'
 import { fenced, read } from '../kv/option-shapes.js'
 
+/** An unset variable would otherwise take a job out of its order, or select the jobs of all tenants. */
+export const group = defined(string)
 const due = { delayMs: number, runAt: time }
 const retries = { maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number }
 const newJob = {
@@ -39,14 +42,14 @@ export const queueShapes = {
     keepResultMs: number,
     jobTimeoutMs: number,
   }),
-  addJob: shape({ ...newJob, id: string, group: string, transaction, replace: boolean }),
-  tryAddJob: shape({ ...newJob, id: required(string), group: string, transaction }),
+  addJob: shape({ ...newJob, id: string, group, transaction, replace: boolean }),
+  tryAddJob: shape({ ...newJob, id: required(string), group, transaction }),
   cancelJob: shape({ ...waitShape, transaction }),
   rescheduleJob: shape({ ...waitShape, ...due, transaction }),
   jobOperations: shape(newJob),
-  listJobs: shape({ ...waitShape, state: string, group: string, limit: number }),
-  pageJobs: shape({ ...waitShape, state: string, group: string, limit: number, cursor: stringOrNull }),
-  configuration: shape({ ...waitShape, group: string }),
+  listJobs: shape({ ...waitShape, state: string, group, limit: number }),
+  pageJobs: shape({ ...waitShape, state: string, group, limit: number, cursor: stringOrNull }),
+  configuration: shape({ ...waitShape, group }),
   retryLater: shape(due),
   countJobs: shape({ ...read, limit: number }),
   retryJob: shape({ ...fenced, ...due, interrupt: boolean }),

@@ -393,14 +393,18 @@ export class Queue<Data = unknown, Result = unknown> {
   get #schedules(): StoredSchedules {
     const origin = { ...this.#origin, occurrence: largestOccurrence }
     const checkJob = (data: unknown, group: string | undefined) =>
-      void this.#producer[group === undefined ? 'prepare' : 'prepareInGroup'](data, { group }, origin)
+      void this.#producer[group === undefined ? 'prepare' : 'prepareInGroup'](
+        data,
+        group === undefined ? {} : { group },
+        origin,
+      )
     return new StoredSchedules(this.#records, this.#runtime, checkJob, origin.retries)
   }
 
   /** A job without a group goes to the shard of its schedule, so that the transaction needs no other. */
   readonly #addScheduled: WorkerContext['addScheduled'] = ({ data, group, ...origin }, transaction) => {
-    const near = group === undefined ? formatTag(origin.occurrence.schedule) : undefined
-    return this.#producer.add(data, { group, near, transaction }, origin)
+    const place = group === undefined ? { near: formatTag(origin.occurrence.schedule) } : { group }
+    return this.#producer.add(data, { ...place, transaction }, origin)
   }
 
   /**

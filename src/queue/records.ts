@@ -13,9 +13,10 @@
  *     config/, concurrency/, rate/     the settings and limits of the whole queue (limits/)
  *     cron/, cron-due/, cron-clock/    schedules (schedules/)
  *
- * The jobs of groups have their own `jobs/`, `status/`, `taken/` and `failed/` under `grouped/`, where no earlier
- * release looks. These keys are there too:
+ * The jobs of groups have their own `status/`, `taken/` and `failed/` under `grouped/`, where no earlier release looks.
+ * These keys are there too. The claims and lanes sort last, so that one range has all the keys that workers watch.
  *
+ *     work/PRIORITY/DUE ID             a job that has a place in its group
  *     backlog/{GROUP}/NUMBER/DUE ID    a job that has no place in its group yet
  *     state/{GROUP}                    the places and the backlog of a group that has jobs (groups/group-change.ts)
  *     limits/{GROUP}                   the settings of one group
@@ -65,8 +66,6 @@ export interface JobRecord<Data = unknown> {
   readonly retries?: Retries | undefined
   /** The number of a job in its group, and when it joined the group. */
   readonly turn?: { readonly number: number; readonly sinceMs: number } | undefined
-  /** Whether the job is delayed only because of its group's rate. */
-  readonly isThrottled?: true | undefined
   readonly occurrence?: Occurrence | undefined
   /** The trace context of the producer. */
   readonly trace?: TraceHeaders | undefined
@@ -98,6 +97,8 @@ export interface JobKey extends Due {
   readonly lane: string
   readonly priority: number
   readonly isInSecondLane: boolean
+  /** For a job that its group's rate delays, the longest wait in its lane. */
+  readonly maxWaitMs: number | undefined
 }
 
 /** The prefixes that exist once for the jobs of groups, and once for the others. */
@@ -116,6 +117,9 @@ export const maxPriority = 2 ** 21
 export const parkedPriority = -4_000_000
 /** The other delayed jobs. They start from there, with priority 0. */
 export const timedPriority = parkedPriority + 1
+/** The lanes after that have the jobs that a group's rate delays: by at most 4 s, 16 s, 64 s and so on. */
+const throttledLanes = 20
+const maxWaitMsIn = (lane: number) => 1000 * 4 ** lane
 /** This is below the store's limit for a value, which leaves space for a trace context and the error of an attempt. */
 export const maxJobBytes = 1_000_000
 
@@ -130,8 +134,8 @@ const numberDigits = 16
 const firstRankCode = 0x30
 const untracked: Tracking = { priority: 0, keepResultMs: 0 }
 
-function areaAt(prefix: string): Area {
-  return { jobs: `${prefix}jobs/`, status: `${prefix}status/`, claims: `${prefix}taken/`, failed: `${prefix}failed/` }
+function areaAt(prefix: string, lanes: string): Area {
+  return { jobs: prefix + lanes, status: `${prefix}status/`, claims: `${prefix}taken/`, failed: `${prefix}failed/` }
 }
 
 export class QueueRecords {
@@ -158,14 +162,19 @@ export class QueueRecords {
     this.groupedPrefix = `${this.prefix}grouped/`
     this.backlogPrefix = `${this.groupedPrefix}backlog/`
     this.statePrefix = `${this.groupedPrefix}state/`
-    this.ungrouped = areaAt(this.prefix)
-    this.grouped = areaAt(this.groupedPrefix)
+    this.ungrouped = areaAt(this.prefix, 'jobs/')
+    this.grouped = areaAt(this.groupedPrefix, 'work/')
     this.json = kv.view<unknown>('', plainJson)
   }
 
   /** The prefixes of the lanes. */
   get lanePrefixes(): readonly string[] {
     return [this.plainPrefix, this.ungrouped.jobs, this.grouped.jobs]
+  }
+
+  /** The range of all lanes and claims. */
+  get watchedRange(): { readonly gte: string; readonly lt: string } {
+    return { gte: this.grouped.claims, lt: endOf(this.ungrouped.claims) }
   }
 
   #areaOf(id: string): Area {
@@ -237,6 +246,12 @@ export class QueueRecords {
     return this.positionInLane(job, secondLaneOffsetMs - 1)
   }
 
+  /** Returns the end of the delayed jobs in the lane of a job. */
+  endOfDelayed(job: JobKey, wallClockMs: number): string {
+    if (job.maxWaitMs === undefined) return this.endOfLane(job)
+    return this.positionInLane(job, Math.floor(wallClockMs + job.maxWaitMs) + 1)
+  }
+
   /** Returns the keys that follow from the id of a plain job: its own, and the one that 0.4.0 would have given it. */
   plainKeysOf(id: string): string[] {
     const due = parsePlainId(id)?.due
@@ -253,6 +268,19 @@ export class QueueRecords {
     const priority = due.rank !== timed ? tracking.priority : tracking.priority === 0 ? timedPriority : parkedPriority
     const lane = this.priorityPrefix(this.#areaOf(id), priority)
     return this.track(lane, due, id, this.json.encode({ ...record, tracking }))
+  }
+
+  /** Returns the writes that delay a job for its group's rate. */
+  throttle(id: string, record: JobRecord, waitMs: number, wallClockMs: number): PutOperation[] {
+    let lane = 1
+    while (maxWaitMsIn(lane) <= waitMs + 1 && lane < throttledLanes) lane++
+    const due = { dueMs: Math.ceil(wallClockMs + waitMs), rank: timed }
+    return this.track(this.priorityPrefix(this.grouped, timedPriority + lane), due, id, this.json.encode(record))
+  }
+
+  get throttledRange(): { readonly gte: string; readonly lt: string } {
+    const startOf = (lane: number) => this.priorityPrefix(this.grouped, timedPriority + lane)
+    return { gte: startOf(1), lt: startOf(throttledLanes + 1) }
   }
 
   /** Returns the writes that store an encoded job under a prefix, and name its key in its status record. */
@@ -276,11 +304,13 @@ export class QueueRecords {
     if (!key.startsWith(jobs)) return undefined
     const start = jobs.length + priorityDigits + 1
     const priority = Number(key.slice(jobs.length, start - 1)) - priorityOffset || 0
-    return parseAt(key, isPlaced ? 'placed' : 'tracked', start, priority === timedPriority ? 0 : priority)
+    const [kind, lane] = [isPlaced ? 'placed' : 'tracked', priority - timedPriority] as const
+    if (lane < 0 || lane > throttledLanes) return parseAt(key, kind, start, priority)
+    return parseAt(key, kind, start, 0, lane === 0 ? undefined : maxWaitMsIn(lane))
   }
 }
 
-function parseAt(key: string, kind: JobKey['kind'], start: number, priority: number): JobKey {
+function parseAt(key: string, kind: JobKey['kind'], start: number, priority: number, maxWaitMs?: number): JobKey {
   const time = Number(key.slice(start, start + dueDigits)) || 0
   return {
     key,
@@ -289,6 +319,7 @@ function parseAt(key: string, kind: JobKey['kind'], start: number, priority: num
     lane: key.slice(0, start),
     priority,
     isInSecondLane: time >= secondLaneOffsetMs,
+    maxWaitMs,
     dueMs: time % secondLaneOffsetMs,
     rank: key.charCodeAt(start + dueDigits) - firstRankCode || 0,
   }
@@ -297,6 +328,9 @@ function parseAt(key: string, kind: JobKey['kind'], start: number, priority: num
 function keyIn(lane: string, { dueMs, rank }: Due, id: string): string {
   return lane + formatDue(dueMs) + String.fromCharCode(firstRankCode + rank) + id
 }
+
+/** Returns the end of a prefix that ends with a slash. "0" is the next character. */
+export const endOf = (prefix: string): string => `${prefix.slice(0, -1)}0`
 
 /** Formats a time so that keys sort by it. */
 export function formatDue(timeMs: number): string {

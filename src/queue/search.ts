@@ -106,7 +106,7 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
       collected = 0
     }
     if (isPlain) return
-    gte = nextStart(entry, records.endOfLane(job))
+    gte = nextStart(entry, stop < 0 ? records.endOfDelayed(job, wallClockMs) : records.endOfLane(job))
     // Delayed jobs that 0.2.0 stored are not parked, so there may be many short lanes.
     pageEntries = stop < 0 && jobs[0]!.lane !== job.lane ? 2 * pageEntries : firstPageEntries
   }
@@ -147,11 +147,26 @@ function jobOf(records: QueueRecords, { key }: KeyValue): JobKey {
 }
 
 export function candidateOf(job: JobKey, partition: number, stored: KeyValue): Candidate {
-  const { key, id, kind, lane, priority, isInSecondLane, dueMs, rank } = job
+  const { key, id, kind, lane, priority, isInSecondLane, maxWaitMs, dueMs, rank } = job
   const { version, revision, value } = stored
   const entry = value.length > 0 && value.length <= maxKeptValueBytes ? stored : undefined
   const affinity = undefined
-  return { key, id, kind, lane, priority, isInSecondLane, dueMs, rank, partition, version, revision, entry, affinity }
+  return {
+    key,
+    id,
+    kind,
+    lane,
+    priority,
+    isInSecondLane,
+    maxWaitMs,
+    dueMs,
+    rank,
+    partition,
+    version,
+    revision,
+    entry,
+    affinity,
+  }
 }
 
 /** The claim of a job that has just ended is gone too, so the job is read again after the claims. */

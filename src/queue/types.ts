@@ -78,7 +78,7 @@ export interface AddOptions extends DueOptions, ChangeJobOptions {
    * which they were added, by default one at a time. The id of such a job is `GROUP{}ID`, so `id` need be unique only
    * in its group. It cannot be combined with `priority`, `delayMs`, `runAt`, `replace` or `near`. Default: no group.
    */
-  readonly group?: string | undefined
+  readonly group?: string
   /**
    * Whether the job replaces the one with its `id`, in whatever state that is. A running job is cancelled. The new job
    * inherits nothing from the old one. Default: false.
@@ -227,7 +227,7 @@ export interface ListJobsOptions extends WaitOptions {
   /** Lists only the jobs in this state. Default: all. */
   readonly state?: JobState | undefined
   /** Lists only the jobs of this group. Default: all. */
-  readonly group?: string | undefined
+  readonly group?: string
   /** The maximum number of jobs. Default: no limit. */
   readonly limit?: number | undefined
 }
@@ -251,7 +251,7 @@ export interface JobPage<Data = unknown, Result = unknown> {
 /** The options of `Queue.configuration`. */
 export interface ConfigurationOptions extends WaitOptions {
   /** Reads the overrides of this job group. Default: the settings of the whole queue. */
-  readonly group?: string | undefined
+  readonly group?: string
 }
 
 /** The number of jobs in each state. */

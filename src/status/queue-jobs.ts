@@ -52,7 +52,13 @@ export async function readJobs(kv: Store, { queue, state, group, cursor }: JobQu
   // Every node loads this file, and most never need the workers and schedules that a Queue brings with it.
   const { Queue } = await import('../queue/queue.js')
   const { signal, release } = signalOf({ timeoutMs }, runtimeOf(kv), 'The jobs could not be read')
-  const options = { state: state as JobState | undefined, group, cursor, limit: jobsPerPage, signal }
+  const options = {
+    state: state as JobState | undefined,
+    ...(group !== undefined && { group }),
+    cursor,
+    limit: jobsPerPage,
+    signal,
+  }
   const page = await Promise.try(() => new Queue(kv, queue).page(options)).finally(release)
   const show = (job: JobInfo) => Object.fromEntries(shownFields.map((field) => [field, job[field]])) as ShownJob
   return { jobs: page.jobs.map(show), next: page.next ?? null }

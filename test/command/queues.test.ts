@@ -84,12 +84,7 @@ describe('the commands for queues', () => {
     await using _worker = queue.work(() => Promise.reject(new UnrecoverableError(text)))
     await untilCount('failed', 1)
     expect((await printed('queue mails')).split(/[\t\n]/)).to.have.length(6)
-    const lines = [
-      'queue mails',
-      `queue mails ${text}{}${text}`,
-      `pause mails --group ${text}`,
-      `queues mails --group ${text}`,
-    ]
+    const lines = ['queue mails', `queue mails ${text}{}${text}`, `pause mails --group ${text}`, 'queues mails']
     for (const line of lines)
       expect(await printed(line))
         .to.include('a\\u001b[2J\\u009b\\u202e')
@@ -107,7 +102,6 @@ describe('the commands for queues', () => {
       ['queue mails --limit 1001', 2, '--limit'],
       ['queue mails --cursor abc', 2, '--cursor'],
       ['queue mails first --group acme', 2, 'either the id "first" or --group'],
-      ['queues --group acme', 2, 'The argument <queue> is missing'],
       ['pause mails --group=', 2, '--group'],
       ['pause a/b', 2, 'without slashes'],
       ['retry mails --all --interrupt', 2, '--interrupt'],
@@ -131,7 +125,7 @@ describe('the commands for queues', () => {
     expect(await printed('pause mails')).to.equal('The queue "mails" is paused\n')
     expect(await printed('pause mails --group acme')).to.equal('The group "acme" of the queue "mails" is paused\n')
     expect(await printed('queues')).to.match(/^mails: paused, 2 waiting/)
-    const [, settings, ofGroup, schedule] = (await printed('queues mails --group acme')).split('\n')
+    const [, settings, ofGroup, schedule] = (await printed('queues mails')).split('\n')
     expect(JSON.parse(settings!.replace('  settings: ', ''))).to.deep.equal({ concurrency: 3, paused: true })
     expect(ofGroup).to.equal('  settings of the group acme: {"paused":true}')
     expect(schedule).to.match(
@@ -206,5 +200,24 @@ describe('the commands for queues', () => {
     await worker.close()
     for (const group of groups) expect(runs[group], group).to.deep.equal(names)
     expect(await store.kv.count({ prefix: 'queues/mails/grouped/state/' })).to.equal(0)
+  })
+
+  it('imports the jobs of a group behind those that it has, and skips the ones that it has already', async () => {
+    for (const name of ['old 1', 'old 2', 'old 3']) await queue.add(name, { group: 'acme' })
+    await printed('export merged.jsonl --prefix queues/')
+    const withCopy = async (run: (copy: Queue<string>) => Promise<unknown>) => {
+      await using store = await openLocal({ location: join(cluster.directory, 'merged') })
+      await run(new Queue<string>(store.kv, 'mails'))
+    }
+    await withCopy((copy) => Promise.all(['own 1', 'own 2'].map((name) => copy.add(name, { group: 'acme' }))))
+    await printed('import merged.jsonl --local merged')
+    await withCopy((copy) => copy.add('later', { group: 'acme' }))
+    await printed('import merged.jsonl --local merged')
+    const runs: string[] = []
+    await withCopy(async (copy) => {
+      await using _worker = copy.work(({ data }) => void runs.push(data), { concurrency: 4 })
+      await until(async () => (await copy.count()) === 0)
+    })
+    expect(runs).to.deep.equal(['own 1', 'own 2', 'old 1', 'old 2', 'old 3', 'later'])
   })
 })

@@ -147,6 +147,7 @@ describe('the jobs of a group', () => {
       const queue = new Queue(kv, 'work', { runtime })
       const refusals: [AddOptions, string][] = [
         [{ group: '' }, '`group`'],
+        [{ group: undefined as unknown as string }, '`group`'],
         [{ group: 'x'.repeat(201) }, '`group`'],
         [{ group: '{a}' }, '`group`'],
         [{ group: '\ud800' }, '`group`'],
@@ -184,6 +185,15 @@ describe('the jobs of a group', () => {
       })
       await until(async () => started.length === 4 && (await queue.count()) === 0)
       expect([started, await keysOf(kv)]).to.deep.equal([[2, 4, 5, 2], []])
+    }))
+
+  it('are listed in their order when they are dead letters', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<number>(kv, 'work', { runtime, maxAttempts: 1 })
+      await Promise.all(range(100).map((at) => queue.add(at, { group: 'a' })))
+      await using _worker = queue.work(() => Promise.reject(new Error('no')))
+      await until(async () => (await queue.count()) === 0)
+      expect((await all(queue.failed())).map(({ data }) => data)).to.deep.equal(range(100))
     }))
 
   for (const how of ['cancelled', 'interrupted', 'timed out'] as const)
@@ -317,6 +327,27 @@ describe('the settings of a group', () => {
           expect(times.at(-1)! - times[0]!).to.be.below(6500)
         }
       }))
+
+  it('do not delay it by the error of a clock that is ahead, also beside many groups that wait', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      await queue.configure({ perGroup: { rate: { max: 1, perMs: 50_000 } } })
+      await queue.configure({ group: 'a', rate: { max: 1, perMs: 20_000 } })
+      const addTwo = (group: string) => Promise.all(range(2).map(() => queue.add(0, { group })))
+      await addTwo('a')
+      const ahead = overriding(runtime, { wallClockMs: () => runtime.wallClockMs() + 3 * 3_600_000 })
+      const wrong = new Queue(kv, 'work', { runtime: ahead }).work(() => {})
+      await runtime.sleep(1000)
+      await wrong.close()
+      await Promise.all(range(100).map((at) => addTwo(`other ${at}`)))
+      const others = new Queue(kv, 'work', { runtime }).work(() => {}, { concurrency: 50 })
+      await runtime.sleep(1000)
+      await others.close()
+      const startedMs: number[] = []
+      await using _worker = queue.work(({ group }) => group === 'a' && startedMs.push(runtime.nowMs()))
+      await until(() => startedMs.length === 1)
+      expect(startedMs[0]).to.be.within(20_000, 22_000)
+    }))
 
   it('apply a higher rate to the jobs that a lower one has delayed, and to no others', () =>
     simulate(async ({ runtime, kv, until }) => {

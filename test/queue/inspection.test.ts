@@ -64,7 +64,10 @@ describe('pages of jobs', () => {
       const ids = new Map<string, string[]>()
       const add = async (state: JobState) => {
         for (const group of groups)
-          ids.set(`${state} ${group}`, await Promise.all(range(sizes[state]).map(() => queue.add(state, { group }))))
+          ids.set(
+            `${state} ${group}`,
+            await Promise.all(range(sizes[state]).map(() => queue.add(state, group ? { group } : {}))),
+          )
       }
       for (const state of ['completed', 'failed', 'delayed', 'running'] as const) await add(state)
       const errors = { failed: new UnrecoverableError('no'), delayed: new Error('again') }
@@ -83,7 +86,7 @@ describe('pages of jobs', () => {
           const found: string[] = []
           let cursor: string | undefined
           do {
-            const { jobs, next } = await queue.page({ state, group, limit, cursor })
+            const { jobs, next } = await queue.page({ state, ...(group && { group }), limit, cursor })
             expect(jobs.length).to.be.within(next === undefined ? 1 : limit, limit)
             found.push(...jobs.map(({ id }) => id))
             cursor = next
@@ -114,6 +117,16 @@ describe('pages of jobs', () => {
 })
 
 describe('a running job', () => {
+  it('frees its slot `leaseMs` after an interruption, if its handler hangs', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      const id = await queue.add('job', { keepResultMs: 1000 })
+      await using _worker = queue.work(({ attempt }) => (attempt === 1 ? never() : runtime.nowMs()))
+      await until(() => queue.retry(id, { interrupt: true }))
+      const interruptedMs = runtime.nowMs()
+      expect((await queue.result(id)) as number).to.be.closeTo(interruptedMs + 10_000, 100)
+    }))
+
   it('keeps its start time and worker through renewals, and can be interrupted without using up an attempt', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue(kv, 'work', { runtime, maxAttempts: 2, retryAfterMs: 1 })

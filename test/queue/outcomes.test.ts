@@ -5,12 +5,12 @@ import { Queue, RetryLater } from '../../src/queue/index.js'
 import { failureOf } from '../support/conditions.js'
 import { all, simulate } from './support/simulation.js'
 
-for (const group of [undefined, 'acme'])
-  describe(`\`complete\`, for a job ${group === undefined ? 'without' : 'with'} a group`, () => {
+for (const place of [{}, { group: 'acme' }])
+  describe(`\`complete\`, for a job ${'group' in place ? 'with' : 'without'} a group`, () => {
     it('writes and continues a chain exactly once, although workers die and outcomes are unknown', () =>
       simulate(async ({ runtime, kv, connect, until }) => {
         const queue = new Queue<number>(kv, 'work', { runtime })
-        await queue.add(0, { group })
+        await queue.add(0, place)
         let [kills, doubts] = [0, 0]
         const startWorker = () => {
           const process = runtime.process(`worker ${kills}`)
@@ -29,7 +29,7 @@ for (const group of [undefined, 'acme'])
           steps.work(({ data }, { complete }) =>
             complete(async (transaction) => {
               await transaction.increment(`steps/${data}`)
-              if (data < 99) await steps.add(data + 1, { group, transaction })
+              if (data < 99) await steps.add(data + 1, { ...place, transaction })
             }),
           )
         }
@@ -63,7 +63,7 @@ for (const group of [undefined, 'acme'])
         )
         const outcomes = []
         for (const data of ['unawaited', 'caught', 'repeated', 'twice']) {
-          const outcome = await queue.result(await queue.add(data, { group })).catch(({ code }) => code)
+          const outcome = await queue.result(await queue.add(data, place)).catch(({ code }) => code)
           outcomes.push([outcome, (await kv.get(`done/${data}`)) !== undefined])
         }
         expect(outcomes).to.deep.equal([
@@ -88,7 +88,7 @@ for (const group of [undefined, 'acme'])
           const error = await complete((tx) => tx.put(`done/${data}`, '')).catch(({ code }) => code)
           seen.push([error, signal.aborted])
         })
-        for (const data of ['cancelled', 'completed']) await queue.add(data, { group })
+        for (const data of ['cancelled', 'completed']) await queue.add(data, place)
         await until(() => seen.length === 2)
         expect(seen).to.deep.equal([
           ['FENCED', true],
@@ -102,11 +102,11 @@ for (const group of [undefined, 'acme'])
     it('leaves alone a job that takes the id of the completed one', () =>
       simulate(async ({ runtime, kv }) => {
         const queue = new Queue<number, number>(kv, 'work', { runtime })
-        const id = await queue.add(1, { id: 'same', group })
+        const id = await queue.add(1, { id: 'same', ...place })
         await using _worker = queue.work(({ data }, { complete }) =>
           complete(async (transaction) => {
             if (data < 3) await queue.cancel(id, { transaction })
-            if (data < 3) await queue.add(data + 1, { id, group, transaction })
+            if (data < 3) await queue.add(data + 1, { id, ...place, transaction })
             return data
           }),
         )
@@ -125,6 +125,16 @@ describe('RetryLater', () => {
         return attempt
       })
       expect([await queue.result(await queue.add(0)), starts]).to.deep.equal([7, [0, 5, 7, 12, 14, 19, 21]])
+    }))
+
+  it('does not complete the job if it is returned instead of thrown', () =>
+    simulate(async ({ runtime, kv }) => {
+      const queue = new Queue(kv, 'work', { runtime, keepResultMs: 1000 })
+      const later = () => new RetryLater({ delayMs: 10 })
+      await using _worker = queue.work(
+        ({ attempt }, { complete }) => [later, () => complete(later)][attempt - 1]?.() ?? attempt,
+      )
+      expect(await queue.result(await queue.add(0))).to.equal(3)
     }))
 
   it('fails the attempt if its time is invalid', () =>

@@ -46,7 +46,7 @@ const cases: readonly Case[] = [
   ['jobs --follow short --seeds SEED --transport tcp.mjs', /^short: 1 pairs/],
   ...onBoth('queues --json', /"name":"mails"/),
   ...onBoth('pause mails --group acme', /is paused/),
-  ...onBoth('queues mails --group acme --json', /"paused":true/),
+  ...onBoth('queues mails --json', /"paused":true/),
   ...onBoth('resume mails --group acme', /is not paused/),
   ...onBoth('queue mails --state failed --limit 1 --json', /"id":"first"/),
   ...onBoth('queue mails --group acme --cursor ', /^$/),

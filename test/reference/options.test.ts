@@ -33,7 +33,9 @@ const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
   'An entry of clients': ['readOnly'],
   'The request of kv.txn': ['if'],
   'A condition of kv.txn': ['version', 'revision', 'value', 'absent'],
-  'queue.configure': ['group'],
+  ...Object.fromEntries(
+    'add tryAdd list page configure configuration schedule'.split(' ').map((call) => [`queue.${call}`, ['group']]),
+  ),
   'kv.clear': deletion,
   'view.clear with keys of several parts': deletion,
   'db.clear': deletion,

@@ -14,7 +14,7 @@ import type { QueueConfiguration, Rate } from '../../../src/queue/limits/types.j
 import type { NodePlan } from '../plan.js'
 import type { SimulatedProcess } from '../world.js'
 import { type JobLedger, jobEffectPrefix } from './job-ledger.js'
-import { keyOfGroup, keyOfJob, limitsPrefix, statePrefix, tagAfter } from './queue-keys.js'
+import { keyOfGroup, keyOfJob, limitsPrefix, parseJobKey, statePrefix, tagAfter } from './queue-keys.js'
 import type { LoggedJob, QueueCheckEnvironment, QueueCommit, QueueLog, Transition } from './queue-log.js'
 
 interface Group {
@@ -185,7 +185,7 @@ export class GroupLedger {
         violation('Q11', `Job ${claimed[0]!.name} is claimed, although the stopped attempt ${attempt} still runs`)
     }
     for (const { before, after } of transitions) {
-      if (after?.record.isThrottled) checker.reach('job-throttled')
+      if (after && parseJobKey(after.key)!.isThrottled) checker.reach('job-throttled')
       const attempt = before?.claim?.attempt
       if (attempt === undefined) continue
       const isOutcome =

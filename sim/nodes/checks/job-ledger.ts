@@ -277,7 +277,7 @@ class JobHistory {
   #onMoved(before: QueuedJob, after: QueuedJob): void {
     const [from, to] = [parseJobKey(before.key)!, parseJobKey(after.key)!]
     // The group ledger judges these.
-    if (from.isInBacklog !== to.isInBacklog || before.record.isThrottled || after.record.isThrottled) return
+    if (from.isInBacklog !== to.isInBacklog || from.isThrottled || to.isThrottled) return
     if (from.dueMs !== to.dueMs) this.#moves++
     this.#ledger.checker.reach(from.dueMs === to.dueMs ? 'job-promoted' : 'job-moved')
   }

@@ -15,17 +15,20 @@ export interface ParsedJobKey {
   /** Whether the job waits for its due time. */
   readonly isTimed: boolean
   readonly isInBacklog: boolean
+  /** Whether the job waits for the rate of its group. */
+  readonly isThrottled: boolean
 }
 
 const jobKey = new RegExp(
-  String.raw`^${queuePrefix}(?:ready|(?:grouped/)?jobs/\d{7}|grouped/(backlog)/\{.*?\}/\d{16})/(\d{15})(.)(.*)$`,
+  String.raw`^${queuePrefix}(?:ready|(?:jobs|grouped/work)/(\d{7})|grouped/(backlog)/\{.*?\}/\d{16})/(\d{15})(.)(.*)$`,
 )
 
 /** Returns undefined for any other key. */
 export function parseJobKey(key: string): ParsedJobKey | undefined {
-  const [, backlog, due, rank, id] = jobKey.exec(key) ?? []
+  const [, lane, backlog, due, rank, id] = jobKey.exec(key) ?? []
   if (id === undefined) return undefined
-  return { id, dueMs: Number(due), isTimed: rank === '/', isInBacklog: backlog !== undefined }
+  const isThrottled = Number(lane) > 1_000_001 && Number(lane) < 2_000_000
+  return { id, dueMs: Number(due), isTimed: rank === '/', isInBacklog: backlog !== undefined, isThrottled }
 }
 
 /** Returns the group of a job with this stored id, if it has one. */

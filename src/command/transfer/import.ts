@@ -4,6 +4,7 @@
  * Invariants:
  * 1. The store is opened only after the whole input has been checked.
  * 2. Each key is written once and unconditionally, so an import can be repeated, for example after an interruption.
+ *    The jobs of job groups are added through their queues instead.
  * 3. The indexes of a view are reset before the first write and after the last, so that a build which the application
  *    runs in between does not count.
  * 4. The writes in flight are limited in number and in bytes.
@@ -13,11 +14,11 @@ import { tmpdir } from 'node:os'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals, unlessAborted } from '../../base/signals.js'
-import type { KV } from '../../kv/kv.js'
 import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
 import { defaultLimits, type Limits, limitsOf } from '../../protocol/limits.js'
 import { describeView } from '../../view/indexes/catalog.js'
+import type { Store } from '../../view/store.js'
 import { checkStoreOptions, openClient, openLocalDirectory, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
@@ -112,12 +113,12 @@ async function openStore(
   { local, ...cluster }: CliOptions,
   limits: Limits,
   signal: AbortSignal,
-): Promise<{ readonly kv: KV; close(): Promise<unknown> }> {
+): Promise<{ readonly kv: Store; close(): Promise<unknown> }> {
   if (local === undefined) return unlessAborted(openClient(cluster, { limits }), signal)
   return openLocalDirectory({ location: local, limits })
 }
 
-async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
+async function load(kv: Store, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
   const { commonPrefix } = input
   if (commonPrefix === undefined) return
   const { indexedViewsIn, resetIndexes } = await import('../../view/indexes/stored-indexes.js')
@@ -142,7 +143,8 @@ async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: Abort
   }
 }
 
-async function writeAll(kv: KV, input: ImportInput, signal: AbortSignal): Promise<void> {
+async function writeAll(kv: Store, input: ImportInput, signal: AbortSignal): Promise<void> {
+  const { GroupImport, groupStages, stageOf } = await import('../../queue/groups/group-import.js')
   const inFlight: Promise<unknown>[] = []
   const failures: unknown[] = []
   const onFailure = (error: unknown) => void failures.push(error)
@@ -158,10 +160,20 @@ async function writeAll(kv: KV, input: ImportInput, signal: AbortSignal): Promis
     if (failures.length > 0) throw failures[0]
     showProgress(`${written} of ${countOf(input.keys, 'key')} imported`)
   }
-  await input.each(({ key, value, ttlMs }) => {
-    batch.push(kv.put(key, value, { ttlMs, signal }).catch(onFailure))
-    bytes += key.length + value.length
-    return batch.length < batchKeys && bytes < batchBytes ? undefined : flush(maxBatchesInFlight - 1)
-  })
-  await flush(0)
+  const groups = new GroupImport(kv)
+  const stages = new Set<ReturnType<typeof stageOf>>([null])
+  for (const stage of [null, ...groupStages]) {
+    if (!stages.has(stage)) continue
+    await input.each((entry) => {
+      const own = stageOf(entry)
+      stages.add(own)
+      if (own !== stage) return undefined
+      signal.throwIfAborted()
+      const { key, value, ttlMs } = entry
+      batch.push((stage === null ? kv.put(key, value, { ttlMs, signal }) : groups.write(entry)).catch(onFailure))
+      bytes += key.length + value.length
+      return batch.length < batchKeys && bytes < batchBytes ? undefined : flush(maxBatchesInFlight - 1)
+    })
+    await flush(0)
+  }
 }

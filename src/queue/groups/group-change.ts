@@ -20,11 +20,11 @@ import type { Runtime } from '../../base/runtime.js'
 import { workOf } from '../../base/store-work.js'
 import type { BatchOperation, KeyValue, PutOperation } from '../../kv/kv.js'
 import type { Access } from '../access.js'
-import { dueNow } from '../due.js'
+import { type Due, dueNow, timed } from '../due.js'
 import { describeGroup } from '../errors.js'
 import type { StoredConfiguration } from '../limits/configuration.js'
 import type { GroupLimits, QueueConfiguration, Rate } from '../limits/types.js'
-import type { JobKey, JobRecord, QueueRecords } from '../records.js'
+import { type JobKey, type JobRecord, type QueueRecords, timedPriority } from '../records.js'
 import { Holds } from './holds.js'
 
 export interface GroupContext {
@@ -47,6 +47,8 @@ interface Entrant {
   readonly id: string
   readonly turn: NonNullable<JobRecord['turn']>
   readonly value: PutOperation['value']
+  /** It applies if the job gets a place at once. */
+  readonly due?: Due | undefined
 }
 
 /** The most jobs that one write takes from the backlog. Later writes fill the remaining places. */
@@ -142,11 +144,11 @@ export class GroupChange {
   /**
    * Adds a job behind all others. Its record is encoded, so that later changes of the caller's data cannot reach it.
    */
-  append(id: string, encoded: PutOperation['value']): void {
+  append(id: string, encoded: PutOperation['value'], due?: Due): void {
     const { records, runtime } = this.#context
     const turn = { number: this.#state.next++, sinceMs: Math.floor(runtime.wallClockMs()) }
     const record = JSON.parse(Buffer.from(encoded).toString()) as JobRecord
-    this.#entrants.push({ id, turn, value: records.json.encode({ ...record, turn }) })
+    this.#entrants.push({ id, turn, value: records.json.encode({ ...record, turn }), due })
   }
 
   /** Notes that the caller's writes take a job out of the group. */
@@ -180,7 +182,7 @@ export class GroupChange {
     state.first = Math.min(state.first, this.#lowestReturned ?? state.first)
     for (const entrant of this.#entrants) {
       if (isDrained && state.first === entrant.turn.number && state.admitted < this.#places) {
-        this.#admit(entrant.id, entrant.value)
+        this.#admit(entrant.id, entrant.value, entrant.due)
         state.first++
       } else this.write(this.#toBacklog(entrant))
     }
@@ -223,10 +225,11 @@ export class GroupChange {
     return { jobs: jobs.slice(0, count), isComplete: last === undefined && jobs.length <= count }
   }
 
-  #admit(id: string, value: PutOperation['value']): void {
-    const { records, runtime } = this.#context
+  #admit(id: string, value: PutOperation['value'], due = dueNow(this.#context.runtime)): void {
+    const { records } = this.#context
+    const lane = records.priorityPrefix(records.grouped, due.rank === timed ? timedPriority : 0)
     this.#state.admitted++
-    this.write(records.track(records.priorityPrefix(records.grouped, 0), dueNow(runtime), id, value))
+    this.write(records.track(lane, due, id, value))
   }
 
   #toBacklog({ id, turn, value }: Entrant): PutOperation[] {

@@ -14,7 +14,6 @@ import { moveOf } from '../edits.js'
 import { groupOf, idPrefixOf } from '../ids.js'
 import { applyChanges } from '../limits/changes.js'
 import type { ConfigureOptions, GroupLimits } from '../limits/types.js'
-import { timedPriority } from '../records.js'
 import type { GroupContext, GroupState } from './group-change.js'
 import type { GroupWriter, Step } from './group-writer.js'
 
@@ -36,6 +35,14 @@ export class GroupSettings {
       change.limits = applyChanges(change.limits, changes)
     })
     if (changes.rate !== undefined) await this.#wakeThrottled(group, options)
+  }
+
+  /** Replaces all overrides of one group. */
+  replace(
+    group: string,
+    { paused = null, concurrency = null, rate = null }: Pick<ConfigureOptions, 'paused' | 'concurrency' | 'rate'>,
+  ): Promise<void> {
+    return this.configure(group, { paused, concurrency, rate })
   }
 
   /** Applies new defaults to all groups. */
@@ -61,15 +68,14 @@ export class GroupSettings {
   async #wakeThrottled(only: string | undefined, options: WaitOptions): Promise<void> {
     const { records, runtime } = this.#context
     const source = only === undefined ? records.kv : partitionOf(records.kv, idPrefixOf(only))
-    const prefix = records.priorityPrefix(records.grouped, timedPriority)
-    await forEach(source.scan({ ...options, prefix, keysOnly: true }), async ({ key, version }) => {
+    await forEach(source.scan({ ...options, ...records.throttledRange, keysOnly: true }), async ({ key, version }) => {
       const job = records.parse(asBuffer(key).toString())!
       const group = groupOf(job.id)!
       if (version > 1 || (only ?? group) !== group) return
       await this.#writer.run(group, options, async (change) => {
         const entry = await change.access.read(job.key)
-        const record = entry && records.decode(entry)
-        if (record?.isThrottled) change.write(moveOf(records, { job, record, entry: entry! }, dueNow(runtime)))
+        if (entry?.version !== 1) return
+        change.write(moveOf(records, { job, record: records.decode(entry), entry }, dueNow(runtime)))
       })
     })
   }

@@ -9,7 +9,6 @@
  */
 
 import type { KeyValue, TxnResult } from '../../kv/kv.js'
-import { dueAfter } from '../due.js'
 import { groupOf } from '../ids.js'
 import { intervalMsOf, planStarts } from '../limits/rate.js'
 import type { JobRecord } from '../records.js'
@@ -39,7 +38,10 @@ interface Round {
   revision?: Promise<number>
 }
 
-/** A job that must wait longer gets a later due time, so that no worker keeps it in memory. */
+/**
+ * A job that must wait longer gets a later due time, so that no worker keeps it in memory. That happens only once, or
+ * workers whose clocks disagree would move it back and forth.
+ */
 const maxWaitMs = 1000
 const stoppingPollMs = 100
 const maxRoundClaims = 128
@@ -131,11 +133,8 @@ export class GroupStarts {
       if (index < count) {
         change.write(write.then)
         request.verdict = 'claimed'
-      } else if (delayMs <= maxWaitMs) request.verdict = { waitMs: delayMs }
-      else {
-        const throttled = records.enqueue(job.id, dueAfter(runtime, delayMs), { ...record, isThrottled: true })
-        change.write([{ delete: job.key }, ...throttled])
-      }
+      } else if (delayMs <= maxWaitMs || job.maxWaitMs !== undefined) request.verdict = { waitMs: delayMs }
+      else change.write([{ delete: job.key }, ...records.throttle(job.id, record, delayMs, runtime.wallClockMs())])
     }
   }
 

@@ -1,5 +1,6 @@
 /** The options of the calls for stored schedules. */
 import { anything, required, shape, string, waitShape } from '../../base/options/option-kinds.js'
+import { group } from '../option-shapes.js'
 
 export const scheduleShapes = {
   schedule: shape({
@@ -7,7 +8,7 @@ export const scheduleShapes = {
     cron: required(string),
     timezone: string,
     data: anything,
-    group: string,
+    group,
     missed: string,
   }),
 }

@@ -13,7 +13,7 @@ export interface ScheduleOptions<Data = unknown> extends WaitOptions {
   /** The data of each job. It must be serializable as JSON. */
   readonly data: Data
   /** The job group of each job. By default, the jobs of a group do not overlap. Default: none. */
-  readonly group?: string | undefined
+  readonly group?: string
   /**
    * What happens when no worker has handled an occurrence within a minute. `all` adds a job for each occurrence that is
    * due, oldest first. `latest` adds one for the most recent of them. `skip` does so only if that one is at most a
