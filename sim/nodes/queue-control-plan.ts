@@ -12,7 +12,7 @@ export type MissedRule = 'all' | 'latest' | 'skip'
 
 export interface PlannedSchedule {
   readonly id: string
-  /** It divides a minute, so the occurrences are its multiples. */
+  /** It divides a minute, or is a number of minutes that divides an hour, so the occurrences are its multiples. */
   readonly periodSeconds: number
   readonly missed: MissedRule
   readonly group?: string
@@ -122,8 +122,8 @@ export function withControls(shape: TransactionShape, { queue, jobs = [] }: Queu
   })
 
   const schedules = mix.schedules.flatMap((missed, number): PlannedControl[] => {
-    // With `all`, each occurrence that the clock jumps over becomes a job.
-    const period = () => random.pick(missed === 'all' ? [3, 5] : [1, 2])
+    // With `all`, each missed occurrence becomes a job. `skip` differs from `latest` only if the period exceeds a minute.
+    const period = () => random.pick({ all: [5, 6], latest: [1, 2, 120], skip: [1, 120, 120] }[missed])
     const id = `s${number}`
     const schedule = { id, periodSeconds: period(), missed, ...(random.chance(0.5) && { group: anyGroup() }) }
     return [
@@ -134,7 +134,7 @@ export function withControls(shape: TransactionShape, { queue, jobs = [] }: Queu
   })
   const jumps = schedules.length > 0 && random.chance(0.7)
   return {
-    queue: { ...queue!, ...(jumps && { clockJump: { atUs: during(1).atUs, byMs: random.integer(55_000, 75_000) } }) },
+    queue: { ...queue!, ...(jumps && { clockJump: { atUs: during(1).atUs, byMs: random.integer(55_000, 130_000) } }) },
     jobs: jobs.map(adapt),
     queueControls: [...settings, ...schedules],
   }

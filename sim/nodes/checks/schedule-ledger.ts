@@ -13,8 +13,10 @@ import type { QueueCheckEnvironment, QueueCommit, QueueLog } from './queue-log.j
 /** An occurrence is missed once it has been due for longer than this. */
 const graceMs = 60_000
 
-export const patternOf = (periodSeconds: number): string => `*/${periodSeconds} * * * * *`
-const periodMsOf = (pattern: string) => Number.parseInt(pattern.slice(2), 10) * 1000
+export const patternOf = (periodSeconds: number): string =>
+  periodSeconds < 60 ? `*/${periodSeconds} * * * * *` : `*/${periodSeconds / 60} * * * *`
+const periodMsOf = (pattern: string) =>
+  Number.parseInt(pattern.slice(2), 10) * (pattern.split(' ').length === 6 ? 1000 : 60_000)
 
 export class ScheduleLedger {
   readonly #environment: QueueCheckEnvironment
@@ -70,7 +72,10 @@ export class ScheduleLedger {
     if (timer.nextMs === firstMs) return jobs.length === 0
     const isLate = timer.clockMs - firstMs > graceMs && !before.timer.isDelayed
     if (isLate) checker.reach(`job-missed-with-${missed}`)
-    // All periods are shorter than the grace, so `skip` adds the latest occurrence too.
+    if (isLate && missed === 'skip' && timer.clockMs - latestMs > graceMs) {
+      checker.reach('job-skipped')
+      return jobs.length === 0 && timer.nextMs === latestMs + periodMs
+    }
     const expectedMs = isLate && missed !== 'all' ? latestMs : firstMs
     // A full queue has refused the job, which stays due.
     if (jobs.length === 0) return timer.isDelayed === true && timer.nextMs === expectedMs

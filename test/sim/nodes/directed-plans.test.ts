@@ -16,7 +16,7 @@ const queueSituations = [
   ['stoppedGroupJobs', ['job-group-stopping', 'job-group-concurrent', 'job-interrupted-by-retry']],
   ['limitedQueue', ['job-concurrency-used', 'job-queue-rated', 'job-group-rated']],
   ['completingJobs', ['job-transaction-refused', 'job-followed-in-group', 'job-deferred']],
-  ['schedules', ['job-missed-with-all', 'job-missed-with-latest', 'job-missed-with-skip']],
+  ['schedules', ['job-missed-with-all', 'job-missed-with-latest', 'job-skipped']],
 ] as const
 const withOwnTest: readonly string[] = [
   'corruptLeaders',

@@ -66,6 +66,7 @@ describe('the node simulator', function () {
       'job-dead-lettered',
       'job-result',
       'job-write',
+      'job-admitted-from-backlog',
       'put-met-guard',
       'guard-moved',
       'guard-lifted',
