@@ -5,25 +5,8 @@
  */
 import type { ConfigureOptions } from '../../src/queue/limits/types.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import type { PlannedJob, QueuePlan } from './queue-plan.js'
+import type { MissedRule, PlannedControl, PlannedJob, QueuePlan } from './queue-plan.js'
 import type { TransactionShape } from './transaction-plan.js'
-
-export type MissedRule = 'all' | 'latest' | 'skip'
-
-export interface PlannedSchedule {
-  readonly id: string
-  /** It divides a minute, or is a number of minutes that divides an hour, so the occurrences are its multiples. */
-  readonly periodSeconds: number
-  readonly missed: MissedRule
-  readonly group?: string
-}
-
-/** A call of `configure`, `schedule` or `unschedule`. */
-export type PlannedControl = { readonly atUs: number; readonly client: number } & (
-  | { readonly configure: ConfigureOptions }
-  | { readonly schedule: PlannedSchedule }
-  | { readonly unschedule: string }
-)
 
 export const settingKinds = [
   'group-pause',
@@ -122,7 +105,7 @@ export function withControls(shape: TransactionShape, { queue, jobs = [] }: Queu
   })
 
   const schedules = mix.schedules.flatMap((missed, number): PlannedControl[] => {
-    // With `all`, each missed occurrence becomes a job. `skip` differs from `latest` only if the period exceeds a minute.
+    // With `all`, each missed occurrence becomes a job. Only a long period makes `skip` differ from `latest`.
     const period = () => random.pick({ all: [5, 6], latest: [1, 2, 120], skip: [1, 120, 120] }[missed])
     const id = `s${number}`
     const schedule = { id, periodSeconds: period(), missed, ...(random.chance(0.5) && { group: anyGroup() }) }

@@ -3,8 +3,8 @@
  *
  * Invariant: it is generated from random streams of its own, so it does not change the other parts of a plan.
  */
+import type { ConfigureOptions } from '../../src/queue/limits/types.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import type { PlannedControl } from './queue-control-plan.js'
 import type { TransactionShape } from './transaction-plan.js'
 
 /** A worker that is started again whenever it was closed, or its node has restarted. */
@@ -78,6 +78,23 @@ export interface PlannedQueue {
   readonly maxRounds?: number
   readonly workers: readonly PlannedWorker[]
 }
+
+export type MissedRule = 'all' | 'latest' | 'skip'
+
+export interface PlannedSchedule {
+  readonly id: string
+  /** It divides a minute, or is a number of minutes that divides an hour, so the occurrences are its multiples. */
+  readonly periodSeconds: number
+  readonly missed: MissedRule
+  readonly group?: string
+}
+
+/** A call of `configure`, `schedule` or `unschedule`. */
+export type PlannedControl = { readonly atUs: number; readonly client: number } & (
+  | { readonly configure: ConfigureOptions }
+  | { readonly schedule: PlannedSchedule }
+  | { readonly unschedule: string }
+)
 
 export interface QueuePlan {
   readonly queue?: PlannedQueue

@@ -590,6 +590,13 @@ const directions = {
     operations: 0,
     duration: 30,
   },
+  /** The handlers of cancelled jobs continue for longer than their group waits for them. */
+  lingeringHandlers: {
+    queue: { ...shortJobs, jobs: 16, durations: [20], endings: ['return'], cancelShare: 0.8 },
+    queueControls: { groups: 3 },
+    operations: 0,
+    duration: 30,
+  },
   /** The queue has more jobs than its concurrency and the rates allow, and is paused. */
   limitedQueue: {
     queue: { ...shortJobs, durations: [4] },

@@ -1,6 +1,7 @@
 /** Injected bugs in the queue's job groups, limits, handler transactions and schedules. */
 import { ConditionalAccess } from '../../../src/queue/access.js'
 import { Candidates } from '../../../src/queue/candidates.js'
+import { Claim } from '../../../src/queue/claim.js'
 import { JobEditor } from '../../../src/queue/edits.js'
 import { failureOf } from '../../../src/queue/errors.js'
 import { GroupChange } from '../../../src/queue/groups/group-change.js'
@@ -73,6 +74,19 @@ export const jobGroupMutations: readonly NodeMutation[] = [
     description: 'A job group goes on while the handler of a cancelled job still runs',
     inject: (seams) => {
       seams.replace(Holds, 'add', () => async () => {})
+    },
+  },
+  {
+    name: 'cancelled-job-keeps-signal',
+    violates: ['Q11'],
+    plan: 'lingeringHandlers',
+    description: 'The signal of a cancelled job does not abort, so its handler overlaps with the next of its group',
+    inject: (seams) => {
+      seams.replaceGetter(Claim, 'signal', (_, signal) => {
+        const controller = new AbortController()
+        signal.addEventListener('abort', () => signal.reason.code === 'QUEUE_JOB_CANCELLED' || controller.abort())
+        return controller.signal
+      })
     },
   },
   {

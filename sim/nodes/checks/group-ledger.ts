@@ -95,7 +95,7 @@ export class GroupLedger {
     return order.map((id) => this.#log.jobs.get(id)!)
   }
 
-  /** Returns the numbers of places that a step may have assumed. Each step is conditional on the group's own settings. */
+  /** Returns the numbers of places that a step may have assumed. It is conditional on the group's own settings. */
   #placesSince(group: Group, sinceUs: number): number[] {
     const { paused, concurrency } = this.#limitsOf(group)
     return this.#log

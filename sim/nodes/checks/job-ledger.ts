@@ -38,7 +38,7 @@ export function jobName({ data, occurrence }: Pick<JobRecord<number>, 'data' | '
   return occurrence === undefined ? String(data) : `${occurrence.schedule}-${occurrence.atMs}`
 }
 
-/** Names an attempt. Handlers write and return this name. `retry` resets the numbers, but no claim's revision repeats. */
+/** Names an attempt. Handlers write and return this name. `retry` resets the number, but no revision repeats. */
 export const attemptName = (job: string, attempt: number, revision: number) => `${job}/${attempt}@${revision}`
 
 /** One call of a handler. */

@@ -12,8 +12,7 @@ import type { GroupLedger } from '../checks/group-ledger.js'
 import { limitsPrefix, schedulePrefix, settingsPrefix, tagAfter } from '../checks/queue-keys.js'
 import type { QueueLog } from '../checks/queue-log.js'
 import { patternOf } from '../checks/schedule-ledger.js'
-import type { PlannedControl } from '../queue-control-plan.js'
-import { scheduledData } from '../queue-plan.js'
+import { type PlannedControl, scheduledData } from '../queue-plan.js'
 
 // Loading takes real time, so it must not happen during a run.
 await loadCalendars()

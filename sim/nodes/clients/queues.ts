@@ -141,7 +141,7 @@ export class NodeQueues {
     this.#isStopped = true
   }
 
-  /** Starts one more worker, because the planned ones may all be on nodes that have been removed, and ends the pauses. */
+  /** Ends the pauses, and starts one more worker, because the nodes of the planned ones may have been removed. */
   drainOn(home: SimulatedNode): void {
     const { world } = this.#environment
     const stoppedMs = firstWallClockMs + world.nowUs / 1000 + this.#jumpMs
