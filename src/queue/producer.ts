@@ -11,7 +11,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { workOf } from '../base/store-work.js'
-import { type TraceHeaders, tracing } from '../base/tracing.js'
+import { tracing } from '../base/tracing.js'
 import { checkValue } from '../base/values/value-check.js'
 import type { PutOperation, TxnResult } from '../kv/kv.js'
 import { conditionOf } from './access.js'
@@ -94,7 +94,7 @@ export class Producer {
     const newTag = () => (near === undefined ? this.#placement.nextTag() : tagOfNear(near))
     const id = options.id ?? newJobId(this.#runtime, newTag(), record.tracking || isDelayed ? undefined : due)
     const operations = this.#records.enqueue(storedIdOf(id), due, record)
-    checkJobBytes(operations[0]!.value.length, record.trace)
+    checkJobBytes(operations[0]!.value.length, record)
     return { id, operations, capacity: isDelayed ? this.#delayed : this.#due }
   }
 
@@ -104,7 +104,7 @@ export class Producer {
     const id = groupedIdOf(this.#runtime, options.group!, options.id)
     const record = this.#recordOf(data, options, origin)
     const value = this.#records.json.encode(record)
-    checkJobBytes(value.length, record.trace)
+    checkJobBytes(value.length, record)
     return { id, value }
   }
 
@@ -169,9 +169,11 @@ export class Producer {
   }
 }
 
-function checkJobBytes(recordBytes: number, trace: TraceHeaders | undefined): void {
-  // Tracing must not lower the limit.
-  const bytes = recordBytes - (trace === undefined ? 0 : `,"trace":${JSON.stringify(trace)}`.length)
+function checkJobBytes(recordBytes: number, { trace, retries, occurrence }: JobRecord): void {
+  // What the caller has not passed must not lower the limit. In the record, a comma takes the place of the braces.
+  const inheritedBytes =
+    (trace ?? retries ?? occurrence) ? Buffer.byteLength(JSON.stringify({ trace, retries, occurrence })) - 1 : 0
+  const bytes = recordBytes - inheritedBytes
   if (bytes > maxJobBytes)
     throw new InvalidArgumentError(
       `The job is ${bytes} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,

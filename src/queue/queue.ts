@@ -61,9 +61,6 @@ import type {
 } from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
 
-/** The largest occurrence that a schedule can store with a job. */
-const largestOccurrence = { schedule: '\0'.repeat(200), atMs: 1e14 }
-
 /**
  * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data` and
  * `Result` must be serializable as JSON.
@@ -391,14 +388,11 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   get #schedules(): StoredSchedules {
-    const origin = { ...this.#origin, occurrence: largestOccurrence }
-    const checkJob = (data: unknown, group: string | undefined) =>
-      void this.#producer[group === undefined ? 'prepare' : 'prepareInGroup'](
-        data,
-        group === undefined ? {} : { group },
-        origin,
-      )
-    return new StoredSchedules(this.#records, this.#runtime, checkJob, origin.retries)
+    const checkJob = (data: unknown, group: string | undefined) => {
+      if (group === undefined) this.#producer.prepare(data, {}, {})
+      else this.#producer.prepareInGroup(data, { group }, {})
+    }
+    return new StoredSchedules(this.#records, this.#runtime, checkJob, this.#origin.retries)
   }
 
   /** A job without a group goes to the shard of its schedule, so that the transaction needs no other. */
