@@ -22,6 +22,8 @@ export type Read = (key: string) => Promise<KeyValue | undefined>
 export interface Access {
   /** For requests whose results the writes do not depend on. */
   readonly options: WaitOptions
+  /** Whether reads may return writes that are not stored yet. */
+  readonly isTransaction: boolean
   readonly read: Read
   /** Resolves to whether all expectations hold. It may assume so without a read, because they usually do. */
   holds(expectations: readonly Expectation[]): Promise<boolean>
@@ -41,6 +43,7 @@ async function areMet(expectations: readonly Expectation[], read: Read): Promise
 
 /** Collects the conditions of one attempt at a `txn`. Only the first attempt makes assumptions. */
 export class ConditionalAccess implements Access {
+  readonly isTransaction = false
   readonly #records: QueueRecords
   readonly #isFirst: boolean
   readonly #entries = new Map<string, Promise<KeyValue | undefined>>()
@@ -98,6 +101,7 @@ export function accessThrough(records: QueueRecords, transaction: Transaction): 
   const read: Read = (key) => view.getForWrite(key)
   return {
     options: {},
+    isTransaction: true,
     read,
     holds: (expectations) => areMet(expectations, read),
     scan: (range, limit) => pageOf(view.scanForWrite({ ...range, limit }), limit),

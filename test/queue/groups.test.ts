@@ -187,6 +187,19 @@ describe('the jobs of a group', () => {
       expect([started, await keysOf(kv)]).to.deep.equal([[2, 4, 5, 2], []])
     }))
 
+  it('are not run after their cancellation, although a worker has read them ahead', () =>
+    simulate(async ({ runtime, kv, connect, until }) => {
+      const queue = new Queue<number>(kv, 'work', { runtime })
+      const ids = await Promise.all(range(20).map((at) => queue.add(at, { group: 'a' })))
+      const started: number[] = []
+      await using _worker = new Queue<number>(connect(runtime), 'work', { runtime }).work(async ({ data }) => {
+        started.push(data)
+        if (data === 5) for (const at of [6, 7, 9, 19]) await queue.cancel(ids[at]!)
+      })
+      await until(async () => (await queue.count()) === 0)
+      expect([started, await keysOf(kv)]).to.deep.equal([range(19).filter((at) => ![6, 7, 9].includes(at)), []])
+    }))
+
   it('are listed in their order when they are dead letters', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue<number>(kv, 'work', { runtime, maxAttempts: 1 })

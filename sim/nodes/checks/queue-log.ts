@@ -154,9 +154,9 @@ export class QueueLog {
   #observeSteps(seams: Seams): void {
     const bases = this.#bases
     const sinceUs = new WeakMap<object, number>()
-    seams.replace({ prototype: GroupChange }, 'load', (load) => (context, access, group) => {
+    seams.replace({ prototype: GroupChange }, 'load', (load) => (context, readAhead, access, group) => {
       sinceUs.set(access, Math.min(sinceUs.get(access) ?? Number.POSITIVE_INFINITY, this.#horizonUs))
-      return load.call(GroupChange, context, access, group)
+      return load.call(GroupChange, context, readAhead, access, group)
     })
     seams.replace(GroupChange, 'finish', (finish) => {
       return function () {

@@ -26,6 +26,7 @@ import type { StoredConfiguration } from '../limits/configuration.js'
 import type { GroupLimits, QueueConfiguration, Rate } from '../limits/types.js'
 import { type JobKey, type JobRecord, type QueueRecords, timedPriority } from '../records.js'
 import { Holds } from './holds.js'
+import type { ReadAhead, Waiting } from './read-ahead.js'
 
 export interface GroupContext {
   readonly records: QueueRecords
@@ -57,6 +58,7 @@ const maxMoves = 128
 export class GroupChange {
   readonly holds: Holds
   readonly #context: GroupContext
+  readonly #readAhead: ReadAhead
   readonly #defaults: GroupLimits
   readonly #stored: GroupState | undefined
   readonly #state: GroupState
@@ -75,18 +77,19 @@ export class GroupChange {
   /** Whether places remain free although the backlog may have more jobs. */
   isUnfinished = false
 
-  static async load(context: GroupContext, access: Access, group: string): Promise<GroupChange> {
+  static async load(context: GroupContext, readAhead: ReadAhead, access: Access, group: string): Promise<GroupChange> {
     const { records, configuration } = context
     const [state, limits, { perGroup = {} }] = await Promise.all([
       access.read(records.groupKey('state', group)),
       access.read(records.groupKey('limits', group)),
       configuration.current(access.options),
     ])
-    return new GroupChange(context, access, group, [state, limits], perGroup)
+    return new GroupChange(context, readAhead, access, group, [state, limits], perGroup)
   }
 
   private constructor(
     context: GroupContext,
+    readAhead: ReadAhead,
     readonly access: Access,
     readonly group: string,
     [state, limits]: readonly (KeyValue | undefined)[],
@@ -95,6 +98,7 @@ export class GroupChange {
     const { records, runtime } = context
     this.holds = new Holds(records, access, group)
     this.#context = context
+    this.#readAhead = readAhead
     this.#defaults = defaults
     this.#stored = state && records.decode<GroupState>(state)
     this.#limits = limits && records.decode<QueueConfiguration>(limits)
@@ -199,29 +203,51 @@ export class GroupChange {
     // Without a job that has a place, the state stays only if the backlog has one.
     const mayBeIdle = state.admitted === 0 && state.next === this.#end
     if (free <= 0 && !mayBeIdle) return false
-    const { jobs, isComplete } = await this.#readBacklog(Math.max(free, 1))
+    const successor = await this.#knownSuccessor(free)
+    const { jobs, isComplete } = successor
+      ? { jobs: [successor], isComplete: false }
+      : await this.#readBacklog(Math.max(free, 1))
     if (free <= 0) return isComplete && jobs.length === 0
-    for (const { job, value } of jobs) {
+    for (const { job, number, value } of jobs) {
       this.write([{ delete: job.key }])
       this.#admit(job.id, value)
-      state.first = this.#context.records.numberInBacklog(job) + 1
+      state.first = number + 1
       state.returned = Math.max(0, state.returned - 1)
     }
     if (isComplete) Object.assign(state, { first: this.#end, returned: 0 })
     return isComplete
   }
 
+  /** Only in a group with one place does a job that ends know the number from which its successor must be sought. */
+  get #mayReadAhead(): boolean {
+    return this.#places === 1 && this.#state.returned === 0 && this.#removed.size === 0 && !this.access.isTransaction
+  }
+
+  async #knownSuccessor(free: number): Promise<Waiting | undefined> {
+    const known = free === 1 && this.#mayReadAhead && this.#readAhead.firstFrom(this.group, this.#state.first)
+    if (!known || known.number >= this.#end) return undefined
+    return (await this.access.holds([{ key: known.job.key, revision: known.revision }])) ? known : undefined
+  }
+
   /** Reads the first jobs of the stored backlog, and moves `first` up to them. */
-  async #readBacklog(count: number): Promise<{ jobs: { job: JobKey; value: Uint8Array }[]; isComplete: boolean }> {
+  async #readBacklog(count: number): Promise<{ jobs: Waiting[]; isComplete: boolean }> {
     const { records } = this.#context
-    const state = this.#state
+    const [state, group, needed] = [this.#state, this.group, count + this.#removed.size]
     this.#hasReadFirst = true
     if (state.first >= this.#end) return { jobs: [], isComplete: true }
-    const range = { gte: records.backlogAt(this.group, state.first), lt: records.backlogAt(this.group, this.#end) }
-    const { entries, last } = await this.access.scan(range, count + this.#removed.size)
-    const found = entries.map(({ key, value }) => ({ job: records.parse(asBuffer(key).toString())!, value }))
+    const range = { gte: records.backlogAt(group, state.first), lt: records.backlogAt(group, this.#end) }
+    const { entries, last } = await this.access.scan(
+      range,
+      this.#mayReadAhead ? this.#readAhead.countFor(group) : needed,
+    )
+    const found = entries.map(({ key, value, revision }) => {
+      const job = records.parse(asBuffer(key).toString())!
+      return { job, number: records.numberInBacklog(job), value, revision }
+    })
+    if (this.#mayReadAhead) this.#readAhead.keep(group, state.first, found)
+    for (const { job } of found.slice(needed)) this.access.waive(job.key)
     const jobs = found.filter(({ job }) => !this.#removed.has(job.key))
-    state.first = found[0] === undefined ? this.#end : records.numberInBacklog(found[0].job)
+    state.first = found[0]?.number ?? this.#end
     return { jobs: jobs.slice(0, count), isComplete: last === undefined && jobs.length <= count }
   }
 

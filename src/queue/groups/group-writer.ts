@@ -13,6 +13,7 @@ import { getOrCreate } from '../../base/get-or-create.js'
 import { type Edit, type EditOptions, JobEditor } from '../edits.js'
 import { idPrefixOf } from '../ids.js'
 import { GroupChange, type GroupContext } from './group-change.js'
+import { ReadAhead } from './read-ahead.js'
 
 export type Step<Result> = (change: GroupChange) => Promise<Result> | Result
 
@@ -49,10 +50,12 @@ const openByStore = new WeakMap<object, Map<string, Batch>>()
 export class GroupWriter {
   readonly #context: GroupContext
   readonly #editor: JobEditor
+  readonly #readAhead: ReadAhead
   readonly #open: Map<string, Batch>
 
   constructor(context: GroupContext) {
     this.#context = context
+    this.#readAhead = new ReadAhead(context.runtime)
     this.#editor = new JobEditor(context.records, context.runtime)
     this.#open = getOrCreate(openByStore, context.records.kv, () => new Map())
   }
@@ -111,7 +114,7 @@ export class GroupWriter {
   /** Steps can join until the group has been read. */
   #editOf(group: string, close: () => Member[]): Edit {
     return async (access) => {
-      const change = await GroupChange.load(this.#context, access, group)
+      const change = await GroupChange.load(this.#context, this.#readAhead, access, group)
       const members = close()
       const results = new Map<Member, unknown>()
       for (const member of members)
