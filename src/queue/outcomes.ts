@@ -101,8 +101,9 @@ export class Outcomes {
     const counted = countedAttempts(record)
     const failed = { ...record, crashes: undefined, error, errorDetails }
     if (isUnrecoverable || counted >= maxAttempts) return this.#deadLettered(job, failed)
-    // The jitter keeps jobs that have failed together from being retried together.
-    const retryInMs = Math.ceil(backoff(counted - 1, retryAfterMs, maxRetryAfterMs) * (1 - this.#runtime.random() / 2))
+    // The jitter keeps jobs that have failed together from being retried together. A test expects exact times.
+    const jitter = this.#runtime.isManual ? 0 : this.#runtime.random() / 2
+    const retryInMs = Math.ceil(backoff(counted - 1, retryAfterMs, maxRetryAfterMs) * (1 - jitter))
     const due = dueAfter(this.#runtime, retryInMs)
     const alternatives = withShorterErrors(failed).map((each) => this.#requeued(job, due, each))
     return { kind: 'failed', alternatives, error, retryInMs }

@@ -14,12 +14,6 @@ export const exampleExceptions: readonly ExampleException[] = [
     upgradeStep: 'The protocol version is 5',
   })),
   {
-    file: 'docs/integrations/external-systems.md',
-    replace: 'ignored 1 confirmed\nignored 2 cancelled',
-    with: 'ignored 2 cancelled\nignored 1 confirmed',
-    upgradeStep: 'Each retry of a queue job now comes after 50 to 100% of its former delay',
-  },
-  {
     file: 'docs/start/tutorial.md',
     replace: 'QUORATE_RESTORE=./seats.backup',
     with: 'QUORATE_RESTORE=./seats.backup QUORATE_SEEDS=127.0.0.1:7001',

@@ -14,6 +14,7 @@ const strictOptions = [
   'ClearOptions Compare DeletedRange FenceOptions JobStorageOptions LifetimeOptions ListOptions',
   'LocksOptions MirrorOptions OutputScanOptions QuorateLevelOptions ScanOptions TcpClient TcpSecurity TxnRequest',
   'EncryptionOptions RestoreKeysOptions ViewRange ViewWatchOptions WatchOptions WriteOptions',
+  'AddOptions ConfigurationOptions ConfigureOptions ListJobsOptions ScheduleOptions',
 ].flatMap((line) => line.split(' '))
 
 /**
@@ -25,7 +26,7 @@ const notOptions = [
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
   'ArchiveStatus BackupProgress BackupSummary ConditionFailedError CorruptFile NoticeFields ShutdownResult',
-  'LocalStatus QuorateError TimelineReport',
+  'Job LocalStatus QuorateError ScheduleInfo TimelineReport',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',

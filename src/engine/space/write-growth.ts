@@ -1,6 +1,6 @@
 /**
  * Works out how a command would change the size of a group's data, and which kind of write it therefore is. It looks
- * only at the effect, so it needs no knowledge of locks or queues, and no help from their clients.
+ * only at the effect and at reserved keys, so it needs no help from the clients of locks and queues.
  *
  * Invariant: it changes nothing. It sees the applied state, so writes in flight can make its result inexact.
  */
@@ -10,14 +10,17 @@ import { type CommandInBatch, CommandType } from '../../protocol/entries/command
 import { partsOf, readStep } from '../../protocol/entries/commit-step.js'
 import { readTransaction, runTransaction } from '../../protocol/entries/transaction.js'
 import type { KeyWrite } from '../../protocol/keys/footprint.js'
-import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
+import { isCatalogName, isClaimName } from '../../protocol/keys/reserved-keys.js'
 import { meetsConditions } from '../machine/commands.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 
 export interface Growth {
   /** The change in the total length of the keys and values. */
   readonly bytes: number
-  /** The length of the keys and values that it stores, whatever they replace. Emptying a value does not count. */
+  /**
+   * The length of the keys and values that it stores, whatever they replace. Emptying a value does not count, and
+   * neither does renewing a claim.
+   */
   readonly writtenBytes: number
   /**
    * - `removal` deletes a key or stores no value. It may write something in its place, as a failed queue job does.
@@ -32,6 +35,8 @@ export interface Growth {
 /** A value that grows by no more than this counts as overwritten. It covers a counter or a new field. */
 const slackBytes = 64
 const maxHoldBytes = 16 * 1024
+/** A claim names its worker's node and host. */
+const maxClaimBytes = 1024
 const shortestCounter = new Uint8Array(1)
 
 /** Throws CorruptionError if a value cannot be read. */
@@ -46,7 +51,8 @@ export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
   const stored = changes.filter(({ name, value }) => value !== null && !isCatalogName(name))
   const created = stored.filter(({ exists }) => !exists)
   const replaced = stored.filter(({ exists }) => exists)
-  const storesNothing = created.length === 0 && replaced.every(({ value }) => value!.length === 0)
+  const storesNothing =
+    created.length === 0 && replaced.every(({ name, value }) => value!.length === 0 || isClaim(name, value!))
   if (storesNothing) return { bytes, writtenBytes: 0, kind: 'removal' }
   const sizes = { bytes, writtenBytes: stored.reduce((sum, { name, value }) => sum + name.length + value!.length, 0) }
   if (changes.some(({ exists, value }) => exists && value === null)) return { ...sizes, kind: 'removal' }
@@ -56,10 +62,14 @@ export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
   const unleased = created.filter(({ expiry }) => typeof expiry !== 'object')
   const areClaims =
     unleased.length <= replaced.length &&
-    unleased.every(({ expiry, value }) => typeof expiry === 'number' && value!.length <= slackBytes)
+    unleased.every(
+      ({ name, expiry, value }) => typeof expiry === 'number' && (value!.length <= slackBytes || isClaim(name, value!)),
+    )
   if (!areClaims || bytes > maxHoldBytes) return { ...sizes, kind: 'addition' }
   return { ...sizes, kind: unleased.length > 0 ? 'claim' : 'hold' }
 }
+
+const isClaim = (name: string, value: Uint8Array) => isClaimName(name) && value.length <= maxClaimBytes
 
 const sumOf = (changes: readonly { bytes: number }[]): number => changes.reduce((sum, { bytes }) => sum + bytes, 0)
 

@@ -1,5 +1,6 @@
 /** Tests which calls a full cluster refuses, which go on, and that a refusal never has an effect. */
 import { expect } from 'chai'
+import { workOf } from '../../../src/base/store-work.js'
 import { NoSpaceError } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { failureOf } from '../../support/conditions.js'
@@ -126,6 +127,8 @@ describe('a cluster whose disks are full', () => {
   it('works off a queue: claims, renews, fails, retries and completes its jobs', () =>
     SpaceCluster.run(async (cluster) => {
       const { kv, runtime } = cluster
+      // A claim contains the name of its worker, whose host name may be long.
+      workOf(kv).processName = 'host.'.repeat(50)
       const queue = new Queue<string>(kv, 'jobs', { runtime, maxAttempts: 2, leaseMs: 3000 })
       await times(20, (at) =>
         queue.add(at < 5 ? large : 'small', at % 2 ? { priority: 1, delayMs: 5000, keepResultMs: 600_000 } : {}),
@@ -147,6 +150,18 @@ describe('a cluster whose disks are full', () => {
       await worker.close()
       expect([...errors].filter((text) => !text.includes('broken'))).to.deep.equal([])
       expect(await queue.counts()).to.include({ waiting: 0, failed: 0 })
+    }))
+
+  it('works off the backlog of a job group', () =>
+    SpaceCluster.run(async (cluster) => {
+      const queue = new Queue<number>(cluster.kv, 'jobs', { runtime: cluster.runtime })
+      await times(20, (at) => queue.add(at, { group: 'acme' }))
+      await cluster.setFree(Free.critical)
+      const runs: number[] = []
+      const worker = queue.work(({ data }) => void runs.push(data))
+      await cluster.until(async () => (await queue.count()) === 0)
+      await worker.close()
+      expect(runs).to.deep.equal(Array.from({ length: 20 }, (_, at) => at))
     }))
 
   it('starts no more jobs once their rewrites have taken their share of the space, until it returns', () =>
