@@ -321,6 +321,28 @@ describe('the settings of a group', () => {
       expect([started, await keysOf(kv)]).to.deep.equal([[100, ...range(6)], []])
     }))
 
+  it('keep the jobs that a pause has returned, although a later job ends first', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<number>(kv, 'work', { runtime })
+      await queue.configure({ group: 'a', concurrency: 3 })
+      for (const at of range(5)) await queue.add(at, { group: 'a' })
+      const ended: number[] = []
+      await using _worker = queue.work(
+        async ({ data, attempt }) => {
+          if (data < 2 && attempt === 1) throw new RetryLater({ delayMs: 2000 })
+          if (data === 2) await runtime.sleep(10_000)
+          ended.push(data)
+        },
+        { concurrency: 3 },
+      )
+      await runtime.sleep(1000)
+      await queue.configure({ group: 'a', paused: true, concurrency: null })
+      await runtime.sleep(5000)
+      await queue.configure({ group: 'a', paused: false })
+      await until(() => ended.includes(4))
+      expect(ended).to.deep.equal([2, 0, 1, 3, 4])
+    }))
+
   for (const concurrency of [1, 20])
     it(`limit its rate for workers whose clocks disagree, with a concurrency of ${concurrency}`, () =>
       simulate(async ({ runtime, kv, connect, until }) => {
