@@ -2,7 +2,7 @@
 
 import { messageOf, NoSpaceError } from '../base/errors.js'
 import { withDefaults } from '../base/options/options.js'
-import { backoff } from '../base/retry.js'
+import { backoff, jitter } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { checkValue } from '../base/values/value-check.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
@@ -101,9 +101,9 @@ export class Outcomes {
     const counted = countedAttempts(record)
     const failed = { ...record, crashes: undefined, error, errorDetails }
     if (isUnrecoverable || counted >= maxAttempts) return this.#deadLettered(job, failed)
-    // The jitter keeps jobs that have failed together from being retried together. A test expects exact times.
-    const jitter = this.#runtime.isManual ? 0 : this.#runtime.random() / 2
-    const retryInMs = Math.ceil(backoff(counted - 1, retryAfterMs, maxRetryAfterMs) * (1 - jitter))
+    const delayMs = backoff(counted - 1, retryAfterMs, maxRetryAfterMs)
+    // On the manual clock of a store in memory, applications test for exact times.
+    const retryInMs = Math.ceil(this.#runtime.isManual ? delayMs : jitter(this.#runtime, delayMs, 1, 0.5))
     const due = dueAfter(this.#runtime, retryInMs)
     const alternatives = withShorterErrors(failed).map((each) => this.#requeued(job, due, each))
     return { kind: 'failed', alternatives, error, retryInMs }

@@ -163,7 +163,7 @@ export class GroupChange {
       this.#needsState = true
       return
     }
-    // An import may not have brought the state yet.
+    // The state is an ordinary key, which the application may have deleted.
     state.admitted = Math.max(0, state.admitted - 1)
     if (state.returned === 0) state.first = Math.min(Math.max(state.first, turn!.number + 1), this.#end)
   }

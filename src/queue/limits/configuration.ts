@@ -20,8 +20,6 @@ import type { QueueRecords } from '../records.js'
 import { applyChanges } from './changes.js'
 import type { ConfigureOptions, QueueConfiguration } from './types.js'
 
-export { applyChanges, checkConfigure } from './changes.js'
-
 interface Reading {
   readonly settings: QueueConfiguration
   readonly since: HeldTime
@@ -38,8 +36,6 @@ const overdueMs = 250
 const manualChanges = new WeakMap<Runtime, number>()
 
 export class StoredConfiguration {
-  /** The prefix of the copies. */
-  readonly prefix: string
   readonly #records: QueueRecords
   readonly #runtime: Runtime
   readonly #keys: readonly string[]
@@ -51,10 +47,9 @@ export class StoredConfiguration {
   #wasSlow = false
 
   constructor(records: QueueRecords, runtime: Runtime) {
-    this.prefix = `${records.prefix}config/`
     this.#records = records
     this.#runtime = runtime
-    this.#keys = Array.from({ length: copies }, (_, copy) => this.prefix + formatTag(String(copy)))
+    this.#keys = Array.from({ length: copies }, (_, copy) => records.configurationPrefix + formatTag(String(copy)))
     this.#preferredKey = this.#keys[0]!
   }
 

@@ -78,7 +78,7 @@ export class Throttle {
 
   /** Takes the key of any event of the worker's watch. */
   onEvent(key: string): void {
-    if (key.startsWith(this.#options.configuration.prefix)) this.refresh()
+    if (key.startsWith(this.#options.records.configurationPrefix)) this.refresh()
     else this.#permits.onEvent(key)
   }
 

@@ -15,12 +15,9 @@ import { printable } from '../../base/printable.js'
 import type { KeyValue } from '../../kv/kv.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { formatTag } from '../../protocol/keys/sharding.js'
-import { formatDue, type QueueRecords } from '../records.js'
-import type { QueueOptions } from '../types.js'
+import { formatDue, type QueueRecords, type Retries } from '../records.js'
 import type { Timer } from './timer.js'
 import type { ScheduleInfo } from './types.js'
-
-export type Retries = Pick<QueueOptions, 'maxAttempts' | 'retryAfterMs' | 'maxRetryAfterMs'>
 
 export interface ScheduleRecord {
   readonly data: unknown

@@ -19,9 +19,9 @@ import type { WatchEvent } from '../../kv/kv.js'
 import { type Partition, partitionsOf } from '../../kv/partitions.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { nextStart, readPage } from '../pages.js'
-import type { QueueRecords } from '../records.js'
+import type { QueueRecords, Retries } from '../records.js'
 import { type CalendarOf, loadCalendars } from './calendar.js'
-import { type Marker, type Retries, ScheduleRecords } from './schedule-records.js'
+import { type Marker, ScheduleRecords } from './schedule-records.js'
 import { delayedAt, maxSkewMs, stepOf, type Timer } from './timer.js'
 
 export interface ScheduledJob {
