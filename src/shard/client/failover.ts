@@ -14,7 +14,7 @@ import type { GroupRoute } from './group-route.js'
 import { LeaderSearch } from './leader-search.js'
 import type { LinkEvent } from './links.js'
 import type { Operation } from './operations.js'
-import type { RequestChannel } from './request-channel.js'
+import { largeRequestBytes, type RequestChannel } from './request-channel.js'
 import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests.js'
 
 export interface FailoverOptions extends ClientContext {
@@ -164,12 +164,17 @@ export class Failover {
 
   /**
    * A new relay is no proof of loss: a thin uplink silences each connection that carries a large request. It therefore
-   * only shortens the timeout, which still grows with each copy.
+   * only shortens the timeout, which still grows with each copy. A large write keeps all of its timeout, because its
+   * copy would silence the relay too, and the next relay would get another one.
    */
   #onRelayed(node: NodeId): void {
     const { sent, attemptTimeoutMs } = this.#options
     for (const request of sent.waiting(({ target }) => target === node)) {
       const { route, sentMs, bytes, timeoutMultiplier } = request
+      if (bytes >= largeRequestBytes) {
+        request.resendMs = request.expiresMs
+        continue
+      }
       // The copies of a stale read go to a different node each time.
       const isRepeated = timeoutMultiplier > 1 && (request.isStale || route.hasFailed(node))
       const backoffMs = isRepeated ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0

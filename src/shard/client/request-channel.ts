@@ -76,7 +76,7 @@ export interface DirectChannelOptions {
 /** A probe names a group that does not exist, so that a node of any release refuses it at once. */
 const probedGroup = 2 ** 30
 /** A request of this size ends its frame. On a thin link, its reply then need not wait for the requests behind it. */
-const largeRequestBytes = 64 * 1024
+export const largeRequestBytes = 64 * 1024
 const initialWriterBytes = 4096
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const readKinds: ReadonlySet<RequestKind> = new Set([

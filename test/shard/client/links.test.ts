@@ -50,6 +50,13 @@ describe('a broken link to the leader', () => {
         expect(uplink.takeWrites()).to.deep.equal([{ to: leader, isRelayed: false, hasPayload: true }])
       }))
 
+  it('is bypassed by a large write after its timeout, with one copy', () =>
+    withClient(async ({ cluster, kv, uplink, leader, timed }) => {
+      cluster.network.cut('client', leader)
+      expect(await timed(kv.put('key', Buffer.alloc(100_000)))).to.be.below(1200)
+      expect(uplink.takeWrites().map(({ isRelayed }) => isRelayed)).to.deep.equal([false, true])
+    }))
+
   it('is bypassed through another member when the relay falls silent', () =>
     withClient(async ({ cluster, kv, uplink, leader, timed }) => {
       cluster.network.cut('client', leader)
@@ -132,6 +139,21 @@ describe('a slow path to the leader', () => {
       await Promise.all(Array.from({ length: 20 }, (_, at) => kv.put(`{key}${at}`, Buffer.alloc(100_000), patient)))
       expect(uplink.takeWrites().length).to.equal(20)
     }))
+
+  for (const bytesPerMs of [250, 300])
+    it(`of ${bytesPerMs} kB/s, on which a burst silences two leaders, carries each large write once`, () =>
+      withClient(
+        async ({ kv, uplink }) => {
+          const keys = Array.from({ length: 6 }, (_, at) => `large/${at}`)
+          for (const key of keys) await kv.put(key, 'small')
+          uplink.takeWrites()
+          uplink.bytesPerMs = bytesPerMs
+          await Promise.all(keys.map((key) => kv.put(key, Buffer.alloc(100_000), patient)))
+          expect(uplink.takeWrites()).to.have.length(keys.length)
+        },
+        'abcde',
+        2,
+      ))
 
   const value = Buffer.alloc(400_000)
   for (const call of ['put', 'get', 'stale get', 'watch'])

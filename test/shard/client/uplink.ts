@@ -79,7 +79,7 @@ export interface Scene {
   timed: (call: Promise<unknown>) => Promise<number>
 }
 
-export function withClient(run: (scene: Scene) => Promise<void>, ids = 'abc') {
+export function withClient(run: (scene: Scene) => Promise<void>, ids = 'abc', groups = 1) {
   const scenario = async (cluster: SimulatedCluster) => {
     const { runtime } = cluster
     const uplink = new Uplink(cluster)
@@ -107,5 +107,5 @@ export function withClient(run: (scene: Scene) => Promise<void>, ids = 'abc') {
       await client.close()
     }
   }
-  return withSimulatedCluster(ids, scenario, { replicas: 3 })
+  return withSimulatedCluster(ids, scenario, { replicas: 3, groups })
 }
