@@ -73,7 +73,10 @@ describe('a disk without space', function () {
       stores.push(node)
       return node
     }
-    return Promise.all(nodes.map(open))
+    const members = await Promise.all(nodes.map(open))
+    // A majority accepts writes before the last member has joined, and that one cannot join on a full disk.
+    await Promise.all(members.map((member) => member.ready()))
+    return members
   }
 
   for (const diskReserve of [true, false])
