@@ -78,6 +78,21 @@ export async function makeEntriesUnreadable(location: string, values: readonly U
 }
 
 /**
+ * Makes the next opening start a compaction that fails on the entries after these values. The tables that a node leaves
+ * cannot be relied on for that, because its own flushes and compactions decide their levels.
+ */
+export async function failNextCompaction(location: string, values: readonly Uint8Array[]): Promise<void> {
+  await withLevel(location, (level) => level.compactRange(Buffer.alloc(0), Buffer.alloc(16, 0xff)))
+  // Each opening turns the log into a table of level 0, and the fourth of these starts a compaction.
+  for (let copy = 0; copy < 4; copy++)
+    await withLevel(location, async (level) => {
+      const records = await level.iterator().all()
+      await level.batch(records.map(([key, value]) => ({ type: 'put', key, value })))
+    })
+  await makeEntriesUnreadable(location, values)
+}
+
+/**
  * Flips a bit in the matching records of a group, and leaves LevelDB's own checksums valid, as a compaction of a
  * damaged table does. `matches` gets the key after the group's prefix, as a latin1 string.
  */

@@ -12,6 +12,7 @@ import { CorruptionError, type MemberOptions, type Node, openLocal } from '../..
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import {
+  failNextCompaction,
   flipBitInCheckpoints,
   flipBitInRecords,
   flipBitInTables,
@@ -33,6 +34,8 @@ const bytesOf = (number: number) => createHash('shake256', { outputLength: 1100 
 const numbers = Array.from({ length: count }, (_, number) => number)
 const markerOf = (number: number) => bytesOf(number).subarray(400, 432)
 const bad = 17
+/** These keys follow each other in one shard, so at least one of them is not the last of its block. */
+const neighbours = [5, 9]
 
 type Damage = (location: string) => Promise<unknown>
 const inRecord =
@@ -447,17 +450,14 @@ describe('a corrupt file of the state database', () => {
 
   it('is replaced after a compaction has failed on it, so that LevelDB refuses all writes', () =>
     withScene({}, async (scene) => {
-      // Each start turns LevelDB's log into a table, and the fourth table starts a compaction.
-      for (let start = 1; start <= 4; start++) {
-        await scene.node('n2').kv.put('other', 'value')
-        await scene.damage({
-          n1: async (location) => start === 4 && makeEntriesUnreadable(location, [5, 6].map(bytesOf)),
-        })
-      }
-      await until(async () => {
-        await scene.node('n2').kv.put('other', 'value')
-        return scene.lines.some((line) => line.includes('is corrupt'))
-      })
+      await scene.damage({ n1: (location) => failNextCompaction(location, neighbours.map(bytesOf)) })
+      await until(
+        async () => {
+          await scene.node('n2').kv.put('other', 'value')
+          return scene.lines.some((line) => line.includes('is corrupt'))
+        },
+        () => scene.lines,
+      )
       await expectCleanFiles(scene)
     }))
 
@@ -465,7 +465,7 @@ describe('a corrupt file of the state database', () => {
     withScene({}, async (scene) => {
       await scene.damage({ n1: tablesOf })
       // The running node has no block in its cache yet, and sees the change.
-      await makeEntriesUnreadable(scene.location('n1'), [5, 6].map(bytesOf))
+      await makeEntriesUnreadable(scene.location('n1'), neighbours.map(bytesOf))
       const scan = scene.node('n1').kv.scan({ ...range, limit: 30, consistency: 'stale' })
       expect(await keysOf(scan)).to.deep.equal(numbers.slice(0, 30).map(keyOf))
       await expectCleanFiles(scene)
