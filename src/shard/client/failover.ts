@@ -14,7 +14,7 @@ import type { GroupRoute } from './group-route.js'
 import { LeaderSearch } from './leader-search.js'
 import type { LinkEvent } from './links.js'
 import type { Operation } from './operations.js'
-import { largeRequestBytes, type RequestChannel } from './request-channel.js'
+import type { RequestChannel } from './request-channel.js'
 import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests.js'
 
 export interface FailoverOptions extends ClientContext {
@@ -164,23 +164,20 @@ export class Failover {
 
   /**
    * A new relay is no proof of loss: a thin uplink silences each connection that carries a large request. It therefore
-   * only shortens the timeout, which still grows with each copy. A large write keeps all of its timeout, because its
-   * copy would silence the relay too, and the next relay would get another one.
+   * only shortens the timeout, which still grows with each copy.
    */
   #onRelayed(node: NodeId): void {
     const { sent, attemptTimeoutMs } = this.#options
     for (const request of sent.waiting(({ target }) => target === node)) {
-      const { route, sentMs, bytes, timeoutMultiplier } = request
-      if (bytes >= largeRequestBytes) {
-        request.resendMs = request.expiresMs
-        continue
-      }
+      const { route, expiresMs, timeoutMs, bytes, timeoutMultiplier } = request
+      // The reply to an earlier large write has started the timeout again.
+      const startMs = expiresMs - timeoutMs
       // The copies of a stale read go to a different node each time.
       const isRepeated = timeoutMultiplier > 1 && (request.isStale || route.hasFailed(node))
       const backoffMs = isRepeated ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
       // A write shares the link with the others of its burst.
       const burstMs = bytes > 0 ? Math.min(route.bytesInFlight / minBytesPerMs, attemptTimeoutMs) : 0
-      request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)
+      request.resendMs = startMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)
     }
   }
 

@@ -50,6 +50,12 @@ const maxSilenceGrace = 4
 const maxRelayGrace = 80
 /** The extra time of a link is halved whenever it has needed no probe for this long. */
 const graceHalfLife = 10
+/**
+ * A thin link is silent while it carries a large request, and a copy would silence the relay too. So for
+ * `largeRequestIntervals` after such a request, a link gets this much extra time before relays are tried.
+ */
+const largeRequestGrace = 8
+const largeRequestIntervals = 30
 /** For this long after a request, a link is probed at the full rate. */
 const demandIntervals = 10
 /** The time between the probes of a link for which nothing waits. */
@@ -91,6 +97,8 @@ class NodeLink {
   aliveMs = Number.NEGATIVE_INFINITY
   /** When a caller last waited for the node. */
   neededMs = Number.NEGATIVE_INFINITY
+  /** When a large request was last sent to the node. */
+  largeRequestMs = Number.NEGATIVE_INFINITY
   /** The number of the last round. */
   round = 0
   /** The round in which the last series ended. Answers from up to this round are outdated. */
@@ -107,10 +115,6 @@ class NodeLink {
   constructor(node: NodeId, runtime: Runtime, probe: (link: NodeLink) => void) {
     this.node = node
     this.loop = new ControlLoop(runtime, () => probe(this))
-  }
-
-  get needsRelay(): boolean {
-    return this.missed > 2 + Math.floor(this.grace)
   }
 }
 
@@ -164,6 +168,11 @@ export class Links {
     if (link === undefined || link.probingSinceMs === null) return null
     if (isAwaited) this.check(node, true)
     return link.relay
+  }
+
+  /** Records that a request is being sent that may occupy a thin link for a noticeable time. */
+  onLargeRequest(node: NodeId): void {
+    this.#link(node).largeRequestMs = this.#options.runtime.nowMs()
   }
 
   /** Starts probing a node, unless it has just replied. `isAwaited` says whether a caller is waiting for it. */
@@ -262,7 +271,7 @@ export class Links {
   /** Makes a member the relay at its second answer, unless the path in use has recovered. */
   #onCandidateAnswer(probe: Probe): void {
     const { link, relay, isSecond } = probe
-    if (!link.needsRelay) return
+    if (!this.#needsRelay(link)) return
     if (!isSecond) return this.#probe(link, relay, true)
     link.relay = relay
     link.relayRound = link.round
@@ -318,7 +327,7 @@ export class Links {
     link.isSilent = link.missed > Math.min(link.grace, maxSilenceGrace)
     // The new round counts as missed until it is answered.
     link.missed++
-    const candidates = link.needsRelay ? this.#candidates(link) : []
+    const candidates = this.#needsRelay(link) ? this.#candidates(link) : []
     for (const relay of new Set([null, link.relay, ...candidates])) this.#probe(link, relay)
     if (link.isSilent) this.#emit(link, 'silent')
   }
@@ -346,6 +355,11 @@ export class Links {
       this.#links.set(node, link)
     }
     return link
+  }
+
+  #needsRelay({ missed, grace, largeRequestMs }: NodeLink): boolean {
+    const minGrace = this.#intervalsSince(largeRequestMs) < largeRequestIntervals ? largeRequestGrace : 0
+    return missed > 2 + Math.max(Math.floor(grace), minGrace)
   }
 
   #isNeeded({ neededMs }: NodeLink): boolean {

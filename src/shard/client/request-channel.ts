@@ -76,7 +76,7 @@ export interface DirectChannelOptions {
 /** A probe names a group that does not exist, so that a node of any release refuses it at once. */
 const probedGroup = 2 ** 30
 /** A request of this size ends its frame. On a thin link, its reply then need not wait for the requests behind it. */
-export const largeRequestBytes = 64 * 1024
+const largeRequestBytes = 64 * 1024
 const initialWriterBytes = 4096
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const readKinds: ReadonlySet<RequestKind> = new Set([
@@ -127,6 +127,7 @@ export class DirectChannel implements RequestChannel {
       return
     }
     const assent = readKinds.has(kind) && consistency !== Consistency.stale ? local?.service.assent(group) : undefined
+    if (payload.length >= largeRequestBytes) this.links.onLargeRequest(target)
     const relay = this.links.relayFor(target, kind !== RequestKind.time)
     this.#transmit(target, relay, assent === undefined ? head : { ...head, assent }, payload)
   }

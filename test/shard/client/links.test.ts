@@ -50,12 +50,22 @@ describe('a broken link to the leader', () => {
         expect(uplink.takeWrites()).to.deep.equal([{ to: leader, isRelayed: false, hasPayload: true }])
       }))
 
-  it('is bypassed by a large write after its timeout, with one copy', () =>
+  it('is bypassed by a large write within 1.2 s, with one copy', () =>
     withClient(async ({ cluster, kv, uplink, leader, timed }) => {
       cluster.network.cut('client', leader)
       expect(await timed(kv.put('key', Buffer.alloc(100_000)))).to.be.below(1200)
       expect(uplink.takeWrites().map(({ isRelayed }) => isRelayed)).to.deep.equal([false, true])
     }))
+
+  for (const laterMs of [5, 500, 1100])
+    it(`is bypassed by a large write before the small one that was called ${laterMs} ms later`, () =>
+      withClient(async ({ cluster, kv, leader }) => {
+        cluster.network.cut('client', leader)
+        const large = kv.put('ordered', Buffer.alloc(100_000))
+        await cluster.runtime.sleep(laterMs)
+        const results = await Promise.all([large, kv.put('ordered', 'later')])
+        expect(results.map(({ version }) => version)).to.deep.equal([1, 2])
+      }))
 
   it('is bypassed through another member when the relay falls silent', () =>
     withClient(async ({ cluster, kv, uplink, leader, timed }) => {
