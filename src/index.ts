@@ -141,6 +141,7 @@ export type {
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
 export type { LocalStatus, StoreStatus } from './status/store-status.js'
 export type { ZoneEntry } from './status/zones.js'
+export type * from './totals/types.js'
 export { type TransportFactory, transportFromModule } from './transport/module.js'
 export type { Refusal } from './transport/rpc/messenger.js'
 export type {

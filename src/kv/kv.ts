@@ -359,7 +359,12 @@ export interface DecodingWatch extends Watch {
   decoded<Event>(decoder: WatchDecoder<Event>): AsyncIterableIterator<Event, void, void>
   /** Passes the changes of each response to `apply` as it arrives, until the watch ends. It replaces the iteration. */
   consume(apply: (changes: readonly WatchChange[]) => void): Promise<void>
-  /** Resolves to true when `apply` has had every write acknowledged before the call, or to false if the watch ends. */
+  /**
+   * Returns the changes that have arrived, in whole transactions, until there are `count`. `onMore` is called when more
+   * may have arrived. It replaces the iteration, and throws what that would, or ClosedError.
+   */
+  take(count: number, onMore: () => void): WatchChange[]
+  /** Resolves to true when every write acknowledged before the call has arrived, or to false if the watch ends. */
   sync(): Promise<boolean>
 }
 

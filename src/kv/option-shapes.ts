@@ -63,6 +63,7 @@ export function deletedRange(kind: Kind): Readonly<Record<keyof typeof range, Ki
 
 const viewSelection = shape({ ...viewRange, reverse: boolean, limit: number })
 const deletion = shape({ ...fenced, reverse: boolean, limit: narrowing(number) })
+const totalsRead = shape({ ...waitShape, consistency: string })
 const changes = shape({ cursor: string, bookmarks: boolean, signal })
 
 export const kvShapes = {
@@ -102,6 +103,9 @@ export const kvShapes = {
   transactionViewScan: shape({ ...viewSelection, pageEntries: number }),
   transactionPage: shape({ ...viewSelection, cursor: stringOrNull, onUnreadable: callback }),
   buildIndexes: shape({ ...waitShape, repair: boolean }),
+  totalsRead,
+  totalsScan: shape({ ...totalsRead, ...viewSelection }),
+  totalsPage: shape({ ...totalsRead, ...viewSelection, cursor: stringOrNull }),
   request: shape({ if: defined(list), then: list, else: list }),
   operation: shape({ get: bytes, put: bytes, delete: bytes, value: bytes, ...expiry }),
   condition: shape({

@@ -33,6 +33,7 @@ import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
 import { identifyStore, Notices, publishTo } from '../status/notices.js'
 import type { LocalStatus } from '../status/store-status.js'
+import { StoreTotals } from '../totals/store-totals.js'
 import { archivedLocalStore } from './archiving.js'
 import type { FacadeParts } from './facade.js'
 import { keepAlive } from './lifecycle.js'
@@ -150,6 +151,7 @@ export function assembleLocal(
     ),
   })
   const locks = createNodeLocks(kv, { ...options.locks, runtime })
+  const totals = new StoreTotals(kv, options.locks)
   const { location: owner, ...tasks } = taskSettings(
     { ...options, jobStorage: forOwnJobs(options.jobStorage) },
     engine.location,
@@ -173,6 +175,7 @@ export function assembleLocal(
   const closers = [
     () => closeJobs(runner, runtime, tasks.temporaryFolder),
     () => closeLocks(locks, kv),
+    () => totals.close(),
     () => keepRunningLocks(kv),
     ...(archiver === undefined ? [] : [() => archiver.finish()]),
     stopServing,
@@ -188,6 +191,7 @@ export function assembleLocal(
     engine,
     kv,
     locks,
+    totals,
     runner,
     health,
     monitor,

@@ -18,6 +18,7 @@ import type { ClusterContext } from '../shard/router.js'
 import { statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
 import { identifyStore, publishTo } from '../status/notices.js'
+import { StoreTotals } from '../totals/store-totals.js'
 import { encryptionOf } from './archiving.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
@@ -43,7 +44,11 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const { location, ...tasks } = base.tasks
   identifyStore(client, nodeId, runtime, options.logger)
   const locks = createNodeLocks(client, { ...options.locks, runtime })
-  closers.unshift(() => closeLocks(locks, client))
+  const totals = new StoreTotals(client, options.locks)
+  closers.unshift(
+    () => closeLocks(locks, client),
+    () => totals.close(),
+  )
   const peers = () => router.currentNodes()
   const isBootstrapping = () => health.status().state === 'founding'
   const placement = placementOf(base, isBootstrapping)
@@ -74,6 +79,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
     runtime,
     kv: client,
     locks,
+    totals,
     runner,
     cluster,
     health,

@@ -28,7 +28,10 @@ import type {
   NeededParams,
 } from '../mapreduce/index.js'
 import type { Monitor, StoreStatus } from '../status/store-status.js'
+import type { StoreTotals } from '../totals/store-totals.js'
+import type { Amounts, Totals, TotalsFunction } from '../totals/types.js'
 import type { Store } from '../view/store.js'
+import type { KeyPart, KeyParts, View } from '../view/view.js'
 import { type Closer, closeInOrder, keepAlive } from './lifecycle.js'
 import type { Shutdown, ShutdownOptions, ShutdownResult } from './shutdown.js'
 
@@ -38,7 +41,7 @@ const maxNamedProblems = 10
 
 type SharedCalls = Pick<
   Facade,
-  'kv' | 'locks' | 'lock' | 'mapReduce' | 'job' | 'jobs' | 'status' | 'ready' | 'shutdown' | 'close'
+  'kv' | 'locks' | 'lock' | 'totals' | 'mapReduce' | 'job' | 'jobs' | 'status' | 'ready' | 'shutdown' | 'close'
 >
 
 /**
@@ -66,6 +69,7 @@ export interface FacadeParts<Status> {
   readonly runtime: Runtime
   readonly kv: Store
   readonly locks: Locks
+  readonly totals: StoreTotals
   readonly runner: JobRunner
   readonly health: StoreHealth<Status>
   /** Whether a store that has neither failed nor closed is ready. `isLate` says that the caller waits no longer. */
@@ -110,6 +114,31 @@ export abstract class Facade<
    */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
+  }
+
+  /**
+   * Declares live totals: the sums of a view's values by group, which the store keeps current. `totalsOf` maps a value to
+   * its group and to some integers. Declare them at startup in each process that reads them. One of those processes is
+   * elected to maintain them, so writers never wait for totals.
+   *
+   * It resolves when the totals have been built once. If the text of the function has changed, it first checks every
+   * value. `timeoutMs` limits the time without progress, and `signal` the whole call.
+   *
+   * @throws InvalidArgumentError if the view belongs to another store, or its prefix overlaps `quorate/`.
+   * @throws RefusedError `TOTALS_MISMATCH` if the function gives other results than the one that has built the totals.
+   * @example
+   * const orders = store.kv.view<{ customer: string; cents: number }>('orders/')
+   * const spending = await store.totals(orders, 'spending', (order) => [order.customer, { orders: 1, cents: order.cents }])
+   * await orders.put('1', { customer: 'ada', cents: 4200 })
+   * console.log(await spending.get('ada')) // { orders: 1, cents: 4200 }
+   */
+  totals<Value, Key, Indexes, Input, Group extends KeyPart | KeyParts, Added extends Amounts>(
+    view: View<Value, Key, Indexes, Input>,
+    name: string,
+    totalsOf: TotalsFunction<Value, Key, Group, Added>,
+    options?: WaitOptions,
+  ): Promise<Totals<Group, Added>> {
+    return this.#parts.totals.open(view, name, totalsOf, options)
   }
 
   /**

@@ -21,7 +21,10 @@ import type { JobName, NeededParams } from '../mapreduce/api/registered-jobs.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import { limitsOf, type WriteLimits } from '../protocol/limits.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
+import { StoreTotals } from '../totals/store-totals.js'
+import type { Amounts, Totals, TotalsFunction } from '../totals/types.js'
 import type { Store } from '../view/store.js'
+import type { KeyPart, KeyParts, View } from '../view/view.js'
 import { ManualClock } from './manual-clock.js'
 import { type JobHandlers, keptAlive, MemoryJobs } from './memory-jobs.js'
 import { ModelKV } from './model-kv.js'
@@ -80,6 +83,7 @@ export class MemoryStore {
   readonly #clock: ManualClock
   readonly #jobHandlers: JobHandlers
   readonly #jobs: MemoryJobs
+  readonly #totals: StoreTotals
 
   /** @internal */
   constructor(options: MemoryOptions, store: ModelStore, clock: ManualClock, jobHandlers: JobHandlers) {
@@ -92,12 +96,23 @@ export class MemoryStore {
     setRuntimeOf(this.#model, clock)
     this.kv = this.#model
     this.locks = createLocks(this.kv, locks)
+    this.#totals = new StoreTotals(this.kv, locks)
     this.#jobs = new MemoryJobs(this.kv, { jobs, workers }, jobHandlers)
   }
 
   /** Returns the lock with this name. See `Quorate.lock`. */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
+  }
+
+  /** Declares live totals. See `Quorate.totals`. */
+  totals<Value, Key, Indexes, Input, Group extends KeyPart | KeyParts, Added extends Amounts>(
+    view: View<Value, Key, Indexes, Input>,
+    name: string,
+    totalsOf: TotalsFunction<Value, Key, Group, Added>,
+    options?: WaitOptions,
+  ): Promise<Totals<Group, Added>> {
+    return this.#totals.open(view, name, totalsOf, options)
   }
 
   /**
@@ -186,7 +201,7 @@ export class MemoryStore {
    */
   async close(): Promise<void> {
     // This sends the releases. Their responses must not be awaited, because a connection that is cut off gets none.
-    const closing = this.locks.close()
+    const closing = Promise.all([this.#totals.close(), this.locks.close()])
     // The jobs need the store to clean up, but would wait for one that is cut off until its clock advances.
     if (this.#model.cut !== 'none') this.#model.close()
     await Promise.all([closing, this.#jobs.close(() => this.#model.close())])

@@ -67,9 +67,26 @@ export function readViewPage<Value, Key>(
 export async function readPage<Value, Key>(
   listing: Listing,
   format: ViewFormat<Value, Key>,
-  { limit = defaultLimit, cursor: text, reverse = false, onUnreadable }: Selection<Key>,
+  options: Selection<Key>,
   decoder: Pick<ViewFormat<Value, Key>, 'decode'> = format,
 ): Promise<Page<ViewEntry<Value, Key>>> {
+  const page = await readStoredPage(listing, options)
+  const entries: ViewEntry<Value, Key>[] = []
+  for (const entry of page.entries) {
+    try {
+      entries.push(decoder.decode(entry))
+    } catch (error) {
+      await format.reportUnreadable(error, entry, options)
+    }
+  }
+  return { ...page, entries }
+}
+
+/** Reads a page, and leaves its entries as they are stored. */
+export async function readStoredPage(
+  listing: Listing,
+  { limit = defaultLimit, cursor: text, reverse = false }: Selection<never>,
+): Promise<Page<KeyValue>> {
   if (!Number.isSafeInteger(limit) || limit < 1)
     throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 1, got ${describe(limit)}`)
   const order = `${reverse ? '-' : '+'}${listing.scope}`
@@ -83,14 +100,7 @@ export async function readPage<Value, Key>(
   const found: Positioned[] = []
   if (lt === null || gte < lt)
     for await (const hit of listing.scan({ gte, lt, reverse: isDescending, limit: limit + 1 })) found.push(hit)
-  const entries: ViewEntry<Value, Key>[] = []
-  for (const [, entry] of found.slice(0, limit)) {
-    try {
-      entries.push(decoder.decode(entry))
-    } catch (error) {
-      await format.reportUnreadable(error, entry, { onUnreadable })
-    }
-  }
+  const entries = found.slice(0, limit).map(([, entry]) => entry)
 
   const hasMore = found.length > limit
   const onward = hasMore ? encodeCursor(scope, cursorBeyond(found[limit - 1]!, listing, isDescending)) : undefined

@@ -1,11 +1,29 @@
-/** Checks for the functions that a view needs to be synchronous and repeatable: schemas, codecs and index functions. */
+/** Checks for the functions that a view needs to be synchronous and repeatable: schemas, codecs, indexes and totals. */
+import { createHash } from 'node:crypto'
 import { types } from 'node:util'
+import { getOrCreate } from '../base/get-or-create.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
 import { leavesOf } from './value-contents.js'
 
 const recentMs = 2000
 const maxSeconds = 1e11
 const clockTickMs = 1.1
+
+type ValueFunction = (value: never, key: never) => unknown
+
+const digests = new WeakMap<object, string>()
+
+/** Identifies the text of a function. What the function calls or captures is not part of it. */
+export function digestOf(declared: ValueFunction): string {
+  const hash = () => createHash('sha256').update(Function.prototype.toString.call(declared)).digest('base64url')
+  return getOrCreate(digests, declared, () => hash().slice(0, 12))
+}
+
+/**
+ * A function whose `length` is 1 gets only the value. It may have a second parameter with a default, such as a separator,
+ * which the key must not replace.
+ */
+export const takesKey = (declared: ValueFunction): boolean => declared.length !== 1
 
 /** Returns a result unless it is a promise, whose rejection would otherwise end the process. Throws a TypeError. */
 export function synchronous<Result>(result: Result | PromiseLike<unknown>, subject: string): Result {

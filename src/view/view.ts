@@ -58,6 +58,7 @@ import { openMirror } from './mirror/mirror.js'
 import type { Mirror, MirrorOptions } from './mirror/types.js'
 import { readViewPage } from './paging.js'
 import { SchemaCodec, type UpdateCheck, validatorOf } from './schema-codec.js'
+import { dropTotals, dropTotalsWithin, totalsRootOf } from './stored-totals.js'
 import { AttemptView } from './transaction-view.js'
 import type {
   BuildIndexesOptions,
@@ -325,6 +326,19 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     checkArgument('name', name, string)
     const set = this.#set ?? new IndexSet(this.#kv, this.#format, [])
     return dropIndexes(this.#kv, set.root, (record) => record.name === name, checkOptions(waitShape, options))
+  }
+
+  /**
+   * Deletes the view's totals of this name from the store, and resolves to whether they existed. Their open objects then
+   * reject with RefusedError `TOTALS_DROPPED`. After a failure, call it again. `timeoutMs` applies to each step
+   * separately.
+   *
+   * @example
+   * await users.dropTotals('cities')
+   */
+  async dropTotals(name: string, options?: WaitOptions): Promise<boolean> {
+    checkArgument('name', name, string)
+    return dropTotals(this.#kv, totalsRootOf(this.#format.encodedPrefix, name), checkOptions(waitShape, options))
   }
 
   /**
@@ -625,9 +639,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /**
-   * Deletes the view completely: all keys with its prefix, and all their indexes, declared or not. It is
-   * `kv.clear({ prefix })`, and resolves to the number of deleted keys. After a failure, call it again. A value that is
-   * written meanwhile may remain, with its indexes. `timeoutMs` applies to each step separately.
+   * Deletes the view completely: all keys with its prefix, and all their indexes and totals, declared or not. It
+   * resolves to the number of deleted keys. After a failure, call it again. A value that is written meanwhile may
+   * remain, with its indexes. `timeoutMs` applies to each step separately.
    *
    * @throws InvalidArgumentError if the prefix is empty or ends in a letter or digit: `tenant1` would take `tenant10`.
    * @example
@@ -636,6 +650,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   async destroy(options?: WaitOptions): Promise<number> {
     const wait = checkOptions(waitShape, options)
     this.#format.checkWholeDeletion('destroy()')
+    await dropTotalsWithin(this.#kv, this.#format.encodedPrefix, wait)
     return this.#kv.clear({ ...wait, prefix: this.prefix })
   }
 

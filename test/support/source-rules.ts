@@ -44,6 +44,7 @@ const belowNode = [
   'shard',
   'cluster',
   'lock',
+  'totals',
   'mapreduce',
   'status',
 ]
@@ -107,6 +108,10 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     ],
     packages: ['node:events', '@msgpack/msgpack'],
   },
+  totals: {
+    sources: ['base', 'protocol/keys', 'kv', 'view', 'lock', 'shard/client/watch-cursor.ts'],
+    packages: ['node:'],
+  },
   mapreduce: {
     sources: ['base', 'objects', 'protocol/keys', 'protocol/limits.ts', 'kv', 'view', 'transport', 'lock'],
     packages: [
@@ -136,6 +141,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'shard',
       'cluster',
       'lock',
+      'totals',
       'mapreduce',
       'queue',
       'transport',

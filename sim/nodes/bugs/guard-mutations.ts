@@ -8,8 +8,8 @@ import { guardBackend } from '../../../src/kv/guard-backend.js'
 import { RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
 import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
-import { digestOf } from '../../../src/view/indexes/index-function.js'
 import { IndexSet } from '../../../src/view/indexes/index-set.js'
+import { digestOf } from '../../../src/view/user-functions.js'
 import type { NodeMutation } from './mutation.js'
 
 export const guardMutations: readonly NodeMutation[] = [
@@ -106,7 +106,7 @@ export const guardMutations: readonly NodeMutation[] = [
         return function (catalog) {
           return indexesIn
             .call(this, catalog)
-            .map((index) => ({ ...index, functions: { [digestOf(index)]: 'agrees' } }))
+            .map((index) => ({ ...index, functions: { [digestOf(index.indexKeyOf)]: 'agrees' } }))
         }
       })
     },

@@ -10,8 +10,9 @@
  * Invariant: each value names its writer, so the ledger needs no outcomes of writes.
  */
 import { type Catalog, currentRecords, type IndexRecord, isLive } from '../../../src/view/indexes/catalog.js'
-import { digestOf, uniquePositionOf } from '../../../src/view/indexes/index-function.js'
+import { uniquePositionOf } from '../../../src/view/indexes/index-function.js'
 import { baseOf, rootOf } from '../../../src/view/indexes/index-layout.js'
+import { digestOf } from '../../../src/view/user-functions.js'
 import type { ViolationCode } from '../../violation.js'
 import type { Release } from '../index-plan.js'
 import type { CommitOrder, Writes } from './commit-order.js'
@@ -32,7 +33,7 @@ export const indexFunctions: Record<Release, (item: Item) => number | undefined>
 const releases = Object.keys(indexFunctions) as Release[]
 
 const verdictOn = (record: IndexRecord | undefined, release: Release) =>
-  record?.functions?.[digestOf({ name: '', isUnique: false, indexKeyOf: indexFunctions[release] })]
+  record?.functions?.[digestOf(indexFunctions[release])]
 
 /** Lists the releases whose function agrees with a built index, according to its record. */
 const releasesOf = (record: IndexRecord | undefined): Release[] =>

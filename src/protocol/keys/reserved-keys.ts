@@ -4,7 +4,7 @@
  * Invariant: whether a key is a claim never changes, because that determines the clock of a stored deadline.
  */
 
-/** Locks, fences, the records of jobs and indexes are stored here. They are valid only in the store that wrote them. */
+/** Locks, fences, jobs, indexes and totals are stored here. They are valid only in the store that wrote them. */
 export const ownPrefix = 'quorate/'
 
 /**
@@ -18,6 +18,9 @@ export const jobRecordPrefix = 'quorate/job/'
  * may therefore use its indexes too.
  */
 export const indexPrefix = 'quorate/index/'
+
+/** The totals of a view are stored under this prefix, followed by the view's own, for the same reason. */
+export const totalsPrefix = 'quorate/totals/'
 
 /** Whether a key, as Latin-1, is the catalog of a view's indexes (view/indexes/index-layout.ts). */
 export function isCatalogName(name: string): boolean {

@@ -11,7 +11,7 @@
  * 5. A client's prefix also covers the indexes of the views under that prefix.
  */
 import { createHash } from 'node:crypto'
-import { asBuffer, fromLatin1, prefixEnd } from '../../base/bytes.js'
+import { fromLatin1, prefixEnd } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import type { Rights } from '../../transport/transport.js'
@@ -20,7 +20,7 @@ import { partsOf, readStep, StepAction } from '../entries/commit-step.js'
 import { readTransaction, StepKind } from '../entries/transaction.js'
 import { type Access, isEmptyRange, type TextRange, textRangeOf } from '../keys/footprint.js'
 import type { KeyRange } from '../keys/range-index.js'
-import { indexPrefix, jobRecordPrefix } from '../keys/reserved-keys.js'
+import { indexPrefix, jobRecordPrefix, totalsPrefix } from '../keys/reserved-keys.js'
 import {
   encodePartIndexes,
   type ReadKey,
@@ -37,7 +37,7 @@ import { readReservation, readValidation } from './transaction-protocol.js'
 import { readWatchRequest } from './watch-protocol.js'
 
 const jobRecords = Buffer.from(jobRecordPrefix)
-const indexes = Buffer.from(indexPrefix)
+const derivedPrefixes = ['', indexPrefix, totalsPrefix].map((each) => Buffer.from(each))
 
 /**
  * Returns the indexes of the parts of a request that are not permitted. A request batches all operations of one client
@@ -113,7 +113,7 @@ export function scopedPayload(rights: Rights, kind: RequestKind, payload: Uint8A
   return encodePinStep({ ...step, pins })
 }
 
-const prefixesOf = (prefix: Uint8Array): Buffer[] => [asBuffer(prefix), Buffer.concat([indexes, prefix])]
+const prefixesOf = (prefix: Uint8Array): Buffer[] => derivedPrefixes.map((each) => Buffer.concat([each, prefix]))
 
 /**
  * Rewrites a watch request so that the id of its range list depends on the permitted prefix. Ranges that the client

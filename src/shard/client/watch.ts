@@ -393,6 +393,20 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     return changes
   }
 
+  take(count: number, onMore: () => void): WatchChange[] {
+    this.#wake = onMore
+    if (this.#end !== null) throw this.#end === 'closed' ? new ClosedError('The watch was closed') : this.#end.error
+    const changes: WatchChange[] = []
+    while (changes.length < count && this.#buffers.size > 0) {
+      const [group, buffer] = this.#buffers.entries().next().value!
+      const [transaction] = buffer.transactions
+      if (transaction === undefined) throw this.#compacted(buffer.gap)
+      for (const change of changesOf(transaction)) changes.push(change)
+      this.#endTransaction(group, buffer)
+    }
+    return changes
+  }
+
   async sync(): Promise<boolean> {
     if (!this.#isSubscribed) await this.#cluster.joined
     while (this.#end === null) {
@@ -453,7 +467,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 }
 
-publicMethods(WatchStream.prototype, { except: ['consume', 'sync'] })
+publicMethods(WatchStream.prototype, { except: ['consume', 'take', 'sync'] })
 
 function publicEventOf({ key, value, version, revision }: HistoryEvent, isLast: boolean): WatchChange {
   if (value === null) return { type: 'delete', key: fromLatin1(key), revision, isLast }

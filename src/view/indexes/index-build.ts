@@ -23,6 +23,7 @@ import type { Transaction } from '../../kv/transaction.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { chunksOf, keysPerDelete, runStep, type Step } from '../chunks.js'
 import type { BuildIndexesOptions } from '../types.js'
+import { digestOf } from '../user-functions.js'
 import {
   type Catalog,
   currentRecords,
@@ -37,7 +38,6 @@ import {
 } from './catalog.js'
 import { guardView, liftGuard, needsGuard } from './guards.js'
 import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-entries.js'
-import { digestOf } from './index-function.js'
 import { listedName, progressKeyOf, ttlMarginMs } from './index-layout.js'
 import type { IndexSet, MaintainedIndex } from './index-set.js'
 import { ListedValues } from './listed-values.js'
@@ -222,7 +222,8 @@ class IndexBuild {
     if (this.#isRepair) next = withFields(next, existing, { isGuarded: undefined })
     const isVerified = (index: MaintainedIndex) => index.state === 'ready' && verdictOf(index) === 'agrees'
     for (const index of set.indexesIn(next))
-      if (this.#isRepair || index.state === 'building') next = withFields(next, [index], { builder: digestOf(index) })
+      if (this.#isRepair || index.state === 'building')
+        next = withFields(next, [index], { builder: digestOf(index.indexKeyOf) })
     this.#indexes = set.indexesIn(next).filter((index) => this.#isRepair || !isVerified(index))
     return next
   }
@@ -329,11 +330,11 @@ class FunctionChange extends Error {
   }
 }
 
-const verdictOf = (index: MaintainedIndex): Verdict | undefined => index.functions?.[digestOf(index)]
+const verdictOf = (index: MaintainedIndex): Verdict | undefined => index.functions?.[digestOf(index.indexKeyOf)]
 
 /** Whether another function may have written a built index. One of 0.4.0 names none, so the first is taken as its own. */
 function hasOtherFunction(index: MaintainedIndex): boolean {
-  const own = digestOf(index)
+  const own = digestOf(index.indexKeyOf)
   const isOther = ([digest, verdict]: [string, Verdict]) => digest !== own && verdict !== 'differs'
   return index.state === 'ready' && Object.entries(index.functions ?? {}).some(isOther)
 }
@@ -348,10 +349,10 @@ function withVerdicts(
   const judge = (record: IndexRecord): IndexRecord => {
     const index = indexes.find((each) => isSameRecord(each, record))
     if (index === undefined) return record
-    const { [digestOf(index)]: own, ...others } = record.functions ?? {}
+    const { [digestOf(index.indexKeyOf)]: own, ...others } = record.functions ?? {}
     const kept = Object.entries(others).slice(1 - maxFunctions)
     const functions = Object.fromEntries(kept.map(([digest, other]) => [digest, change(other, own)]))
-    return { ...record, functions: { ...functions, [digestOf(index)]: verdictFor(own) } }
+    return { ...record, functions: { ...functions, [digestOf(index.indexKeyOf)]: verdictFor(own) } }
   }
   return { ...catalog, indexes: catalog.indexes.map(judge) }
 }

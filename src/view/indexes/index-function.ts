@@ -1,17 +1,10 @@
-/**
- * Calls the application's function of an index, and turns its result into positions.
- *
- * Invariant: a function whose `length` is 1 gets only the value. It may have a second parameter with a default, such as
- * a separator, which the key must not replace.
- */
+/** Calls the application's function of an index, and turns its result into positions. */
 
-import { createHash } from 'node:crypto'
 import { types } from 'node:util'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { encodeParts } from '../key-parts.js'
-import { containsCurrentTime, hasCurrentTimePart, letClockAdvance, synchronous } from '../user-functions.js'
+import { containsCurrentTime, hasCurrentTimePart, letClockAdvance, synchronous, takesKey } from '../user-functions.js'
 import type { IndexKind } from './catalog.js'
 
 export interface IndexDeclaration extends IndexKind {
@@ -32,18 +25,12 @@ export interface IndexedValue {
 /** The functions that have returned the current time, and have still returned the same a millisecond later. */
 const clockFreeFunctions = new WeakSet<object>()
 
-const digests = new WeakMap<object, string>()
-
-/** Identifies the text of an index's function. What the function calls or captures is not part of it. */
-export function digestOf({ indexKeyOf }: IndexDeclaration): string {
-  const hash = () => createHash('sha256').update(Function.prototype.toString.call(indexKeyOf)).digest('base64url')
-  return getOrCreate(digests, indexKeyOf, () => hash().slice(0, 12))
-}
-
-export const takesKey = ({ indexKeyOf }: IndexDeclaration): boolean => indexKeyOf.length !== 1
-
 /** Throws what the function throws, or an error for an invalid result. */
-export function computePositions(index: IndexDeclaration, subject: IndexedValue, withKey = takesKey(index)): Positions {
+export function computePositions(
+  index: IndexDeclaration,
+  subject: IndexedValue,
+  withKey = takesKey(index.indexKeyOf),
+): Positions {
   const indexKeyOf = index.indexKeyOf as (value: unknown, key?: unknown) => unknown
   const value = synchronous(subject.value(), "the codec's `decode`")
   const result = synchronous(withKey ? indexKeyOf(value, subject.key()) : indexKeyOf(value), 'it')
@@ -75,8 +62,8 @@ export function confirmPositions(index: IndexDeclaration, subject: IndexedValue,
   }
   // Usually one call shows both that the result repeats, and that an undeclared key makes no difference.
   const declaresKey = index.indexKeyOf.length >= 2
-  const isClear = repeats(declaresKey || !takesKey(index))
-  if (!isClear && (declaresKey || !repeats(takesKey(index))))
+  const isClear = repeats(declaresKey || !takesKey(index.indexKeyOf))
+  if (!isClear && (declaresKey || !repeats(takesKey(index.indexKeyOf))))
     throw new TypeError(
       'it has returned different index keys for the same stored value. Store whatever depends on time or chance in the value',
     )

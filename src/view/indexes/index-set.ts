@@ -17,6 +17,7 @@ import type { KeyWrite } from '../../protocol/keys/footprint.js'
 import { indexPrefix } from '../../protocol/keys/reserved-keys.js'
 import type { ViewFormat } from '../format.js'
 import { escapeBraces } from '../key-parts.js'
+import { digestOf, takesKey } from '../user-functions.js'
 import {
   type Catalog,
   cacheCatalog,
@@ -31,11 +32,9 @@ import {
 import {
   computePositions,
   confirmPositions,
-  digestOf,
   type IndexDeclaration,
   type IndexedValue,
   type Positions,
-  takesKey,
 } from './index-function.js'
 import { baseOf, rootOf } from './index-layout.js'
 
@@ -112,7 +111,7 @@ export class IndexSet {
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
         if (declared === undefined) return []
-        const { [digestOf(declared)]: own, ...others } = (isLive(record) && record.functions) || {}
+        const { [digestOf(declared.indexKeyOf)]: own, ...others } = (isLive(record) && record.functions) || {}
         const rivals = Object.keys(others).filter(
           (digest) => others[digest] === 'agrees' || others[digest] === 'checking',
         )
@@ -153,7 +152,7 @@ export class IndexSet {
     if (!this.#apply(index, name, value, (subject) => confirmPositions(index, subject, positions)))
       this.warn(
         index,
-        `has a function with an optional second parameter, which ${takesKey(index) ? 'receives' : 'does not receive'} the key. Declare it as \`(value)\` or \`(value, key)\`, and repair the index if ${takesKey(index) ? '0.2.0' : '0.3.0'} has written it`,
+        `has a function with an optional second parameter, which ${takesKey(index.indexKeyOf) ? 'receives' : 'does not receive'} the key. Declare it as \`(value)\` or \`(value, key)\`, and repair the index if ${takesKey(index.indexKeyOf) ? '0.2.0' : '0.3.0'} has written it`,
       )
     return positions
   }

@@ -1,0 +1,284 @@
+/**
+ * TotalsReader reads the sums of one declaration. A current read waits until the record's cursor has passed the writes
+ * that its tracker has seen. While the process is not reading, it has no watch, unless it must audit another function.
+ *
+ * Invariants:
+ * 1. Sums are returned only together with a record that shows their generation as served, and without failures.
+ * 2. The record of a current read is read after the call began, and after its tracker was created.
+ */
+import { inBackground } from '../base/background.js'
+import { asBuffer, fromLatin1 } from '../base/bytes.js'
+import { ControlLoop } from '../base/control-loop.js'
+import { detached } from '../base/detached.js'
+import { RefusedError, UnavailableError } from '../base/errors.js'
+import { linkSignals, unlessAborted } from '../base/signals.js'
+import { Waiters } from '../base/waiting.js'
+import type { DecodingWatch, KeyValue, ReadPosition, ScanOptions } from '../kv/kv.js'
+import { KeyKind, parseTotalsRecord, requestKeyOf, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
+import { describeSource } from './contribution.js'
+import { type Definition, isHistoryGone, ownRecordOf, recordKeyOf, subjectOf, watchOwn } from './definition.js'
+import { checkAllValues } from './function-check.js'
+import type { StoredFailure } from './ledger.js'
+import { type Goal, hasReached, Tracker } from './tracker.js'
+
+/** One call. Its signal also carries its deadline. */
+export interface Read {
+  readonly signal: AbortSignal
+  readonly isStale: boolean
+  /** What the call is waiting for, for the message of a timeout. */
+  awaited: string | undefined
+}
+
+/** A state of the totals, and the entry of one group in it. */
+export interface Found {
+  readonly record: TotalsRecord
+  readonly entry: KeyValue | undefined
+}
+
+const idleMs = 30_000
+/** A request may reach no maintainer, so it is repeated. */
+const requestIntervalMs = 1000
+const requestTtlMs = 60_000
+const timeoutMs = Number.POSITIVE_INFINITY
+
+export class TotalsReader {
+  /** Increases whenever a build or a check advances. */
+  progress = 0
+  readonly #definition: Definition
+  readonly #signal: AbortSignal
+  readonly #idle: ControlLoop
+  readonly #changed = new Waiters()
+  #changes = 0
+  #records: DecodingWatch | undefined
+  #tracker: Tracker | undefined
+  #served: string | null
+  #calls = 0
+  #lastCallMs = 0
+  #requestedMs = Number.NEGATIVE_INFINITY
+
+  constructor(definition: Definition, record: TotalsRecord, signal: AbortSignal) {
+    this.#definition = definition
+    this.#signal = signal
+    this.#served = record.served
+    this.#idle = new ControlLoop(definition.runtime, () => this.#closeIfIdle())
+  }
+
+  /** Reads the record, and the entry of a group if one is given. */
+  async read(group: string | undefined, read: Read): Promise<Found> {
+    for (;;) {
+      const found = await (read.isStale
+        ? this.#readStored(group, read)
+        : this.#watching(() => this.#readCurrent(group, read)))
+      if (!hasFailures(found.record)) return found
+      await this.#throwFailure(found.record, read)
+    }
+  }
+
+  /** Reads the groups of a range of encoded parts. Their keys lack the base. */
+  async readRange(range: { gte: string; lt: string } & Pick<ScanOptions, 'reverse' | 'limit'>, read: Read) {
+    const { kv, root } = this.#definition
+    const { signal } = read
+    for (;;) {
+      const { record } = await this.read(undefined, read)
+      const base = totalsBaseOf(root, record.served!, KeyKind.group)
+      const bounds = { ...range, gte: fromLatin1(base + range.gte), lt: fromLatin1(base + range.lt) }
+      const entries = await Array.fromAsync(kv.scan({ ...bounds, signal, timeoutMs }))
+      // A generation that is no longer served is being deleted.
+      const after = (await this.#fetch(undefined, signal)).record
+      if (after.served === record.served && !hasFailures(after))
+        return { record, entries: entries.map((entry) => ({ ...entry, key: entry.key.subarray(base.length) })) }
+    }
+  }
+
+  /** Resolves when a first build has ended, and the process's function agrees with it. */
+  untilBuilt(read: Read): Promise<void> {
+    return this.#watching(async () => {
+      for (;;) {
+        const changes = await this.#listen(read.signal)
+        const { record } = await this.#fetch(undefined, read.signal)
+        if (record.served !== null) return this.confirm(record, read.signal)
+        await this.#nextChange(changes, record, read)
+      }
+    })
+  }
+
+  /** Rejects with `TOTALS_MISMATCH` unless the process's function agrees with the values that are counted and served. */
+  async confirm(record: TotalsRecord, signal: AbortSignal): Promise<void> {
+    const definition = this.#definition
+    if (record.function === definition.digest || record.served === null) return
+    if (record.served === record.generation) {
+      const tracker = this.#tracker?.suits(record) && this.#tracker.isAuditing ? this.#tracker : this.#track(record)
+      if (await unlessAborted(tracker.sync(), signal)) return unlessAborted(tracker.audit(), signal)
+    }
+    await checkAllValues({ definition, generation: record.served, signal, onProgress: this.#onProgress })
+  }
+
+  readonly #onProgress = (): void => void this.progress++
+
+  async #readStored(group: string | undefined, read: Read): Promise<Found> {
+    // The groups of a range are read from the leader, which must not be ahead of the record.
+    const found = await this.#fetch(group, read.signal, group !== undefined)
+    if (found.record.served !== null) return found
+    throw new UnavailableError(`The ${subjectOf(this.#definition)} are being built`, 'NOT_READY')
+  }
+
+  async #readCurrent(group: string | undefined, read: Read): Promise<Found> {
+    const { signal } = read
+    let synced: { readonly tracker: Tracker; readonly goal: Goal } | undefined
+    for (;;) {
+      const changes = await this.#listen(signal)
+      const tracker = this.#tracker
+      const sync = synced?.tracker === tracker ? synced?.goal : tracker && unlessAborted(tracker.sync(), signal)
+      const [found, goal] = await Promise.all([this.#fetch(group, signal), sync])
+      const { record } = found
+      if (tracker !== undefined && goal) synced = { tracker, goal }
+      if (record.phase === 'current') {
+        const isSuited = tracker?.suits(record) === true
+        if (isSuited && goal && hasReached(record.cursor!, goal)) {
+          read.awaited = 'this process is comparing its function with the one that maintains them'
+          if (record.function !== this.#definition.digest) await unlessAborted(tracker.audit(), signal)
+          return found
+        }
+        if (!isSuited || (!goal && this.#canReplace(tracker, record))) {
+          if (this.#tracker === tracker) this.#track(record)
+          continue
+        }
+        if (!goal) this.#requestSave()
+      }
+      await this.#nextChange(changes, record, read)
+    }
+  }
+
+  /** Whether a new tracker may do better than one that has ended. Throws unless that one has only lost its history. */
+  #canReplace(tracker: Tracker, record: TotalsRecord): boolean {
+    const { failure, cursor } = tracker
+    if (failure === undefined) return true
+    if (isHistoryGone(failure)) return record.cursor !== cursor
+    if (this.#tracker === tracker) this.#tracker = undefined
+    throw failure
+  }
+
+  #track(record: TotalsRecord): Tracker {
+    this.#tracker?.close()
+    this.#tracker = detached(() => new Tracker(this.#definition, record, this.#signal, this.#onProgress))
+    this.#idle.wakeWithin(idleMs)
+    return this.#tracker
+  }
+
+  /** Asks for a newer cursor. A client that may not write waits for the one that the maintainer saves by itself. */
+  #requestSave(): void {
+    const { kv, root, runtime } = this.#definition
+    if (runtime.nowMs() < this.#requestedMs + requestIntervalMs) return
+    this.#requestedMs = runtime.nowMs()
+    kv.put(requestKeyOf(root), '', { ttlMs: requestTtlMs, signal: this.#signal }).catch(() => {})
+  }
+
+  async #fetch(group: string | undefined, signal: AbortSignal, mayBeStale = false): Promise<Found> {
+    const definition = this.#definition
+    const { kv, root } = definition
+    for (let isStale = mayBeStale; ; isStale = false) {
+      const served = this.#served
+      const keys = [recordKeyOf(definition)]
+      if (group !== undefined && served !== null)
+        keys.push(fromLatin1(totalsBaseOf(root, served, KeyKind.group) + group))
+      const positions = new Set<string>()
+      const onPosition = ({ group, index }: ReadPosition) => positions.add(`${group} ${index}`)
+      const stale = isStale ? ({ consistency: 'stale', onPosition } as const) : {}
+      const [stored, entry] = await kv.getMany(keys, { ...stale, signal, timeoutMs })
+      // Stale reads of two keys may show two states, and a replica may be older than the record.
+      if (isStale && (positions.size > 1 || !isServing(stored, definition.id, served))) continue
+      const record = ownRecordOf(definition, stored)
+      this.#served = record.served
+      if (record.served === served || group === undefined) return { record, entry }
+    }
+  }
+
+  /** Returns only if the failures have been corrected since the record was read. */
+  async #throwFailure({ generation, failures }: TotalsRecord, { signal }: Read): Promise<void> {
+    const definition = this.#definition
+    const prefix = fromLatin1(totalsBaseOf(definition.root, generation, KeyKind.failure))
+    for await (const value of definition.kv.values({ prefix, limit: 1, signal, timeoutMs })) {
+      const [name, reason] = JSON.parse(asBuffer(value).toString()) as StoredFailure
+      const key = describeSource(definition, fromLatin1(definition.format.encodedPrefix + name))
+      const others = failures === 1 ? '' : ` and ${failures - 1} more`
+      throw new RefusedError(
+        'TOTALS_STOPPED',
+        `The ${subjectOf(definition)} have stopped at the key ${key}${others}: ${reason}. Correct or delete the value, or correct the function`,
+      )
+    }
+  }
+
+  /** Makes sure that the record is watched, and resolves to the number of its changes so far. */
+  async #listen(signal: AbortSignal): Promise<number> {
+    this.#records ??= detached(() => this.#watchRecord())
+    await unlessAborted(this.#records.ready, signal)
+    return this.#changes
+  }
+
+  #watchRecord(): DecodingWatch {
+    const watch = watchOwn(this.#definition.kv, { key: recordKeyOf(this.#definition), signal: this.#signal })
+    const onChange = () => {
+      this.#changes++
+      this.progress++
+      this.#changed.wakeAll()
+    }
+    const follow = async () => {
+      for await (const _ of watch) onChange()
+    }
+    const onEnd = () => {
+      if (this.#records === watch) this.#records = undefined
+      onChange()
+    }
+    follow().then(onEnd, onEnd)
+    return watch
+  }
+
+  async #nextChange(changes: number, record: TotalsRecord, read: Read): Promise<void> {
+    read.awaited =
+      record.served === record.generation
+        ? 'their maintainer is behind, or no process that may write has declared them'
+        : `they are being built, and have counted ${record.values} values`
+    if (this.#changes === changes)
+      await unlessAborted(this.#changed.wait(this.#definition.runtime, requestIntervalMs), read.signal)
+  }
+
+  async #watching<Result>(work: () => Promise<Result>): Promise<Result> {
+    this.#calls++
+    try {
+      return await work()
+    } finally {
+      this.#calls--
+      this.#lastCallMs = this.#definition.runtime.nowMs()
+      this.#idle.wakeWithin(idleMs)
+    }
+  }
+
+  #closeIfIdle(): void {
+    if (this.#calls > 0 || this.#definition.runtime.nowMs() < this.#lastCallMs + idleMs)
+      return this.#idle.wakeWithin(idleMs)
+    inBackground(this.#records?.close())
+    this.#records = undefined
+    if (this.#tracker?.isAuditing) return this.#auditInBackground()
+    this.#tracker?.close()
+    this.#tracker = undefined
+  }
+
+  /** Keeps the list of unchecked keys short, and ends the audit once the process's own function has taken over. */
+  #auditInBackground(): void {
+    const { runtime } = this.#definition
+    const { signal, release } = linkSignals([this.#signal], { runtime, timeoutMs: idleMs, reason: () => undefined })
+    // The next call meets the same error.
+    this.read(undefined, { signal, isStale: false, awaited: undefined }).then(release, release)
+  }
+
+  close(): void {
+    this.#idle.close()
+  }
+}
+
+const hasFailures = ({ served, generation, failures }: TotalsRecord): boolean => served === generation && failures > 0
+
+function isServing(entry: KeyValue | undefined, id: string, served: string | null): boolean {
+  const record = parseTotalsRecord(entry)
+  return record?.id === id && record.served === served
+}
