@@ -49,4 +49,5 @@ export const optionTable = {
   inspectQueue: wait,
   jobs: wait,
   sync: wait,
+  totals: wait,
 }

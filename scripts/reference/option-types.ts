@@ -148,6 +148,18 @@ export interface Views {
   dropIndex: q.WaitOptions
 }
 
+/** Totals */
+export interface Totals {
+  /** `store.totals`, `totals.status` and `view.dropTotals` */
+  totals: q.WaitOptions
+  /** `totals.get` */
+  totalsRead: q.TotalsReadOptions
+  /** `totals.scan` */
+  totalsScan: q.TotalsScanOptions<q.KeyParts>
+  /** `totals.page` */
+  totalsPage: q.PageOptions<q.KeyParts> & q.TotalsReadOptions
+}
+
 /** Locks and elections */
 export interface Locks {
   /** `createLocks` */

@@ -57,7 +57,55 @@ const application = `
   const sums = defineJob<string, number>({ name: text, map() {}, reduce() {}, combine: text ? (a, b) => a + b : undefined })
   const jobs: Job<string, unknown>[] = [sums]`
 
-const readFile = (file: string) => (file === path ? application : ts.sys.readFile(file))
+const totalsPath = `${root}totals.ts`
+const totalsProgram = `
+  import type { Quorate } from 'quorate'
+  import type { MemoryStore } from 'quorate/testing'
+
+  type Same<One, Other> = (<T>() => T extends One ? 1 : 2) extends <T>() => T extends Other ? 1 : 2 ? true : false
+  declare function typeOf<Actual>(value: Actual): { is<Wanted>(proof: Same<Actual, Wanted>): void }
+  declare const [store, memory]: [Quorate, MemoryStore]
+  const orders = store.kv.view<{ customer: string; year: number; cents: number; tip?: number }>('orders/')
+
+  export async function use() {
+    const sums = await store.totals(orders, 'a', (order) => [order.customer, { orders: 1, cents: BigInt(order.cents) }])
+    typeOf(await sums.get('ada')).is<{ orders: number; cents: bigint } | undefined>(true)
+    typeOf((await sums.page()).entries[0].key).is<string>(true)
+    // @ts-expect-error The group is a string.
+    await sums.get(1)
+    // @ts-expect-error Totals have no reads under a lease.
+    await sums.get('ada', { consistency: 'lease' })
+
+    const years = await memory.totals(orders, 'b', (order) =>
+      order.cents === 0 ? null : [[order.customer, order.year], { orders: 1 }])
+    typeOf(await years.get(['ada', 2026])).is<{ orders: number } | undefined>(true)
+    for await (const { key } of years.scan({ prefix: ['ada'] })) typeOf(key[1]).is<number>(true)
+    // @ts-expect-error The parts are in the wrong order.
+    await years.get([2026, 'ada'])
+    // @ts-expect-error A part is missing.
+    await years.get(['ada'])
+    // @ts-expect-error The first part is a string.
+    years.scan({ prefix: [2026] })
+
+    const tips = await store.totals(orders, 'c', ({ customer, tip }) =>
+      [customer, { orders: 1, ...(tip !== undefined && { tip }) }])
+    typeOf((await tips.get('ada'))!.tip).is<number | undefined>(true)
+
+    await store.totals(orders.withKeyParts<[string, number]>(), 'd', (_, key) => {
+      typeOf(key[1]).is<number>(true)
+      return [key[0], { orders: 1 }]
+    })
+    // @ts-expect-error An amount is an integer.
+    await store.totals(orders, 'e', (order) => [order.year, { customer: order.customer }])
+    // @ts-expect-error The function is synchronous.
+    await store.totals(orders, 'f', async (order) => [order.year, { orders: 1 }])
+  }`
+
+const programs = new Map([
+  [path, application],
+  [totalsPath, totalsProgram],
+])
+const readFile = (file: string) => programs.get(file) ?? ts.sys.readFile(file)
 const service = ts.createLanguageService({
   getCompilationSettings: () => ({
     module: ts.ModuleKind.NodeNext,
@@ -67,7 +115,7 @@ const service = ts.createLanguageService({
     exactOptionalPropertyTypes: true,
   }),
   jsDocParsingMode: ts.JSDocParsingMode.ParseNone,
-  getScriptFileNames: () => [path],
+  getScriptFileNames: () => [...programs.keys()],
   getScriptVersion: () => '1',
   getScriptSnapshot: (file) => ts.ScriptSnapshot.fromString(readFile(file) ?? ''),
   getCurrentDirectory: () => root,
@@ -120,6 +168,11 @@ describe('the declarations, with exactOptionalPropertyTypes', () => {
 
   it('compile a program that passes undefined and has error codes of its own', () => {
     const problems = service.getSemanticDiagnostics(path)
+    expect(problems.map(({ messageText }) => ts.flattenDiagnosticMessageText(messageText, '\n'))).to.deep.equal([])
+  })
+
+  it('infer the groups and sums of totals', () => {
+    const problems = service.getSemanticDiagnostics(totalsPath)
     expect(problems.map(({ messageText }) => ts.flattenDiagnosticMessageText(messageText, '\n'))).to.deep.equal([])
   })
 

@@ -18,7 +18,7 @@ import { statusHandler } from '../../../src/status/index.js'
 import { openMemory } from '../../../src/testing/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import { collect, type Fixture } from './fixture.js'
+import { collect, countValues, type Fixture } from './fixture.js'
 
 export interface Call {
   readonly name: string
@@ -131,6 +131,7 @@ const view = (f: Fixture) => f.view
 const parts = (f: Fixture) => f.parts
 const indexed = (f: Fixture) => f.indexed
 const index = (f: Fixture) => f.indexed.indexes.value
+const totals = (f: Fixture) => f.totals()
 const locks = (f: Fixture) => f.locks
 const cluster = (f: Fixture) => f.node.cluster
 const queue = (f: Fixture) => f.queue
@@ -180,6 +181,17 @@ export const calls: readonly Call[] = [
   method('view.index.get', index, table.indexGet, ['"r1"', {}]),
   ...['scan', 'count'].map((of) => method(`view.index.${of}`, index, table.partsValueScan, [{ prefix: '"r1"' }])),
   method('view.index.page', index, table.page, [{ prefix: '"r1"' }]),
+  method(
+    'store.totals',
+    (f) => f.store,
+    table.totals,
+    (f) => [f.parts, 'values', countValues, {}],
+  ),
+  method('totals.get', totals, table.totalsRead, ['r1', {}]),
+  method('totals.scan', totals, table.totalsScan, [{ prefix: 'r1' }]),
+  method('totals.page', totals, table.totalsPage, [{ prefix: 'r1' }]),
+  method('totals.status', totals, table.totals, [{}]),
+  method('view.dropTotals', view, table.totals, ['absent', {}]),
   inTransaction('kv.tx.scan', (tx) => tx, table.transactionScan, [{ prefix: 'r' }]),
   inTransaction('view.tx.put', (tx, f) => tx.view(f.view), table.transactionPut, ['put', 'value', {}]),
   inTransaction('view.tx.scan', (tx, f) => tx.view(f.view), table.transactionValueScan, [{ prefix: 'r' }]),

@@ -9,6 +9,8 @@ import { MemoryNetwork } from '../../../src/transport/memory.js'
 
 export type Fixture = Awaited<ReturnType<typeof openFixture>>
 
+export const countValues = (value: unknown) => [String(value), { values: 1 }] as const
+
 async function openFixture(local: Partial<LocalOptions>) {
   const root = await mkdtemp(join(tmpdir(), 'quorate-test-'))
   const store = await openLocal({ location: join(root, 'store'), workers: 0, ...local })
@@ -45,6 +47,8 @@ async function openFixture(local: Partial<LocalOptions>) {
     await Promise.all([store.close(), node.close()])
     await rm(root, { recursive: true, force: true })
   }
+  const openTotals = () => store.totals(parts, 'values', countValues)
+  let totals: ReturnType<typeof openTotals> | undefined
   const queue = new Queue(kv, 'queue')
   return {
     root,
@@ -55,6 +59,8 @@ async function openFixture(local: Partial<LocalOptions>) {
     view,
     parts,
     indexed,
+    /** They are declared at their first use, because their maintainer works in the background. */
+    totals: () => (totals ??= openTotals()),
     db,
     queue,
     output,

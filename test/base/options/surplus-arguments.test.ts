@@ -70,6 +70,7 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
     ViewWatch: viewWatch,
     ViewFollower: follower,
     Mirror: mirror,
+    Totals: await f.totals(),
     Snapshot: snapshot,
     SnapshotView: snapshot.view(f.view),
     TokenFence: createFence(f.kv, 'fence'),

@@ -31,6 +31,7 @@ export function listed(pattern: string, samples: Record<string, unknown[]> = {})
 const ofStores = (methods: string) => listed(`(kv|view|indexed).(${methods})`)
 const partBounds = each('key prefix gt gte lt lte', ['q'])
 const encodings = each('keyEncoding valueEncoding', 'utf8', 'json')
+const totalsConsistency = { consistency: ['linearizable', 'stale'] }
 const firstPage = { cursor: [null, ''] }
 const jobSelection = { state: ['waiting', 'delayed', 'running', 'failed', 'completed'], group: ['acme'] }
 const jobSamples = {
@@ -173,6 +174,11 @@ export const storeTrials: Trials = {
   'index.get': listed('view.index.get'),
   'view.buildIndexes': listed('view.buildIndexes'),
   'view.dropIndex and destroy': listed('view.(dropIndex|destroy)'),
+
+  'store.totals, totals.status and view.dropTotals': listed('store.totals|totals.status|view.dropTotals'),
+  'totals.get': listed('totals.get', totalsConsistency),
+  'totals.scan': listed('totals.scan', { ...partBounds, ...totalsConsistency }),
+  'totals.page': listed('totals.page', { ...partBounds, ...firstPage, ...totalsConsistency }),
 
   enableTracing: {
     samples: () => ({ tracerProvider: [{ getTracer() {} }] }),
