@@ -16,6 +16,8 @@ export interface Definition extends Mapping {
   readonly id: string
   /** The digest of `totalsOf`. */
   readonly digest: string
+  /** Returns the number of totals that are declared in the same store object. */
+  readonly countDeclared: () => number
 }
 
 export const subjectOf = ({ format, name }: Pick<Definition, 'format' | 'name'>): string =>

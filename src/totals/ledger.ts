@@ -58,6 +58,11 @@ export class Ledger {
     this.#stored = entry!.value
   }
 
+  /** The number of keys in a page of a build, and of changes after which a step takes no further transaction. */
+  get keysPerStep(): number {
+    return 2000
+  }
+
   /** Waits through outages. Starting over would lose the position of the watch, which the history may not reach. */
   patiently<Result>(call: (options: { readonly signal: AbortSignal }) => Promise<Result>): Promise<Result> {
     const signal = this.#signal

@@ -15,7 +15,7 @@ import { fromLatin1 } from '../base/bytes.js'
 import { CompactedError } from '../base/errors.js'
 import { linkSignals } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
-import { Waiters } from '../base/waiting.js'
+import { pause, Waiters } from '../base/waiting.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
@@ -24,13 +24,17 @@ import { contributionOf, relativeNameOf } from './contribution.js'
 import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, watchOwn } from './definition.js'
 import { type Change, Ledger, type Step, type StoredFailure, superseded } from './ledger.js'
 
-const keysPerStep = 2000
+const retriesPerStep = 100
+/** How long changes collect while writers outpace the steps. A step costs as much as several writes. */
+const gatherMs = 10
 /**
  * Writes to other keys push the saved cursor out of the history, and a successor would then have to build again. So it is
- * saved when the view's shards have advanced this far. An idle store gets no write.
+ * saved when the view's shards have advanced this far. These writes advance the shards too, so many totals share one
+ * allowance: otherwise they would keep each other writing in an idle store.
  */
 const bookmarkRevisions = 1000
 const bookmarkIntervalMs = 1000
+const totalsPerBookmark = 10
 
 /** Rejects with RefusedError `TOTALS_MISMATCH` unless the process's function agrees with the stored contributions. */
 export type ConfirmFunction = (record: TotalsRecord, signal: AbortSignal) => Promise<void>
@@ -57,6 +61,8 @@ class Maintainer {
   readonly #waiters = new Waiters()
   #ledger!: Ledger
   #hasNews = false
+  /** Whether the view has changed since the last changes were taken. */
+  #hasChanges = false
   #isSaveRequested = false
 
   constructor(definition: Definition, signal: AbortSignal) {
@@ -69,6 +75,11 @@ class Maintainer {
   readonly #wake = (): void => {
     this.#hasNews = true
     this.#waiters.wakeAll()
+  }
+
+  readonly #onChanges = (): void => {
+    this.#hasChanges = true
+    this.#wake()
   }
 
   async run(confirm: ConfirmFunction): Promise<never> {
@@ -120,7 +131,7 @@ class Maintainer {
     if (ledger.record.failures === 0) return
     const signal = this.#signal
     const prefix = fromLatin1(totalsBaseOf(root, ledger.record.generation, KeyKind.failure))
-    for await (const chunk of chunksOf(kv.values({ prefix, signal }), keysPerStep / 20)) {
+    for await (const chunk of chunksOf(kv.values({ prefix, signal }), retriesPerStep)) {
       const changeOf = async (failure: Uint8Array): Promise<Change> => {
         const [name] = JSON.parse(Buffer.from(failure).toString()) as StoredFailure
         const entry = await kv.get(fromLatin1(format.encodedPrefix + name), { signal })
@@ -156,7 +167,7 @@ class Maintainer {
       const { cursor } = watch
       const events = this.#take(watch)
       const afterEvents = watch.cursor
-      const isLast = page.length < keysPerStep
+      const isLast = page.length < this.#ledger.keysPerStep
       const scanned = isLast ? null : page.at(-1)!.name
       next = isLast ? undefined : this.#readPage(scanned)
       // A failure of the writes leaves it behind.
@@ -174,31 +185,37 @@ class Maintainer {
     const gt = after === null ? undefined : fromLatin1(format.encodedPrefix + after)
     return this.#ledger.patiently(async (wait) => {
       const page: Change[] = []
-      for await (const entry of kv.scan({ ...wait, prefix: format.prefix, gt, limit: keysPerStep }))
+      for await (const entry of kv.scan({ ...wait, prefix: format.prefix, gt, limit: this.#ledger.keysPerStep }))
         page.push({ name: relativeNameOf(definition, entry.key), contribution: contributionOf(definition, entry) })
       return page
     })
   }
 
   async #applyChanges(watch: DecodingWatch): Promise<never> {
-    const { runtime } = this.#definition
+    const { runtime, countDeclared } = this.#definition
     const ledger = this.#ledger
     let sync: { isDone: boolean } | undefined
     for (let checkedMs = runtime.nowMs(); ;) {
       this.#hasNews = false
       const events = this.#take(watch)
-      const { cursor } = watch
       const { phase, generation, served } = ledger.record
       if (sync === undefined && (this.#isSaveRequested || phase !== 'current')) sync = this.#startSync(watch)
-      const hasCaughtUp = sync?.isDone === true && events.length < keysPerStep
-      const isCheckDue = runtime.nowMs() >= checkedMs + bookmarkIntervalMs
+      const hasCaughtUp = sync?.isDone === true && events.length < this.#ledger.keysPerStep
+      const spacing = Math.max(1, countDeclared() / totalsPerBookmark)
+      const isCheckDue = runtime.nowMs() >= checkedMs + bookmarkIntervalMs * spacing
       if (isCheckDue) checkedMs = runtime.nowMs()
-      if (events.length > 0 || hasCaughtUp || (isCheckDue && isFarAhead(cursor, ledger.record.cursor!))) {
+      const isBookmarkDue = isCheckDue && distance(ledger.record.cursor!, watch.cursor) >= bookmarkRevisions * spacing
+      if (events.length > 0 || hasCaughtUp || isBookmarkDue) {
+        const { cursor } = watch
         const fields = hasCaughtUp ? ({ cursor, phase: 'current', served: generation } as const) : { cursor, phase }
         await ledger.apply({ changes: this.#changesOf(events), fields, fieldsUpTo: () => this.#unsettled() })
         if (hasCaughtUp) sync = undefined
         if (hasCaughtUp && served !== null && served !== generation) this.#sweep()
-      } else if (!this.#hasNews) await this.#waiters.wait(runtime, bookmarkIntervalMs)
+        if (this.#hasChanges && events.length < this.#ledger.keysPerStep && !runtime.isManual)
+          await pause(runtime, gatherMs, this.#signal)
+      } else if (!this.#hasNews)
+        // A test that moves a manual clock by days must not pay for a timer each second.
+        await this.#waiters.wait(runtime, runtime.isManual ? Number.POSITIVE_INFINITY : bookmarkIntervalMs * spacing)
     }
   }
 
@@ -229,7 +246,8 @@ class Maintainer {
       if (isRecord && type === 'delete') throw superseded
       if (!isRecord && type === 'put') this.#isSaveRequested = true
     }
-    return watch.take(keysPerStep, this.#wake)
+    this.#hasChanges = false
+    return watch.take(this.#ledger.keysPerStep, this.#onChanges)
   }
 
   /** Returns the last change of each key. */
@@ -243,11 +261,12 @@ class Maintainer {
   }
 }
 
-function isFarAhead(cursor: string, saved: string): boolean {
-  if (cursor === saved) return false
+/** Returns the number of revisions between two cursors. */
+function distance(saved: string, cursor: string): number {
+  if (cursor === saved) return 0
   const sumOf = (text: string) =>
     decodeCursor(text)
       .positions.values()
       .reduce((sum, revision) => sum + revision, 0)
-  return sumOf(cursor) - sumOf(saved) >= bookmarkRevisions
+  return sumOf(cursor) - sumOf(saved)
 }

@@ -94,7 +94,8 @@ export class StoreTotals {
       )
     const mapping = { format, totalsOf: totalsOf as Definition['totalsOf'] }
     const root = totalsRootOf(format.encodedPrefix, name)
-    return { ...mapping, kv, runtime: runtimeOf(kv), name, root, digest: digestOf(mapping.totalsOf) }
+    const countDeclared = () => this.#declarations.size
+    return { ...mapping, kv, runtime: runtimeOf(kv), name, root, digest: digestOf(mapping.totalsOf), countDeclared }
   }
 
   async #openRecord(declared: Omit<Definition, 'id'>, options: WaitOptions): Promise<TotalsRecord> {
