@@ -144,6 +144,7 @@ export function hasSameEffect(one: Contribution, other: Contribution): boolean {
   const amounts = new Map(other.amounts)
   return (
     one.group === other.group &&
+    one.isList === other.isList &&
     one.amounts.length === amounts.size &&
     one.amounts.every(([name, amount]) => amounts.get(name) === amount)
   )

@@ -13,8 +13,9 @@ import { backoff, retry } from '../base/retry.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
 import { decodeParts, typeOfPart } from '../view/key-parts.js'
 import { KeyKind, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
-import { type Contribution, decodeContribution, encodeContribution, maxAmounts, slotOf } from './contribution.js'
+import { type Contribution, decodeContribution, encodeContribution, slotOf } from './contribution.js'
 import { type Definition, ownRecordOf, randomId, recordKeyOf } from './definition.js'
+import { encodeFailure, tooManySums } from './failures.js'
 import { GroupSums } from './group-sums.js'
 
 /** The new contribution of a key, or null if the key is gone. `name` lacks the view's prefix. */
@@ -22,9 +23,6 @@ export interface Change {
   readonly name: string
   readonly contribution: Contribution | null
 }
-
-/** The value of a failure's key. */
-export type StoredFailure = [name: string, reason: string]
 
 type Fields = Partial<TotalsRecord>
 
@@ -129,10 +127,12 @@ export class Ledger {
       failures += Number(contribution?.kind === 'failed') - Number(old?.kind === 'failed')
       const value = contribution && encodeContribution(contribution)
       if (!addWrite(operations, keys[at]!, stored[at], value)) continue
-      if (contribution?.kind === 'failed') {
-        const failure: StoredFailure = [name, contribution.reason]
-        operations.push({ put: this.#keyOf(KeyKind.failure, slotOf(name)), value: JSON.stringify(failure) })
-      } else if (old?.kind === 'failed') operations.push({ delete: this.#keyOf(KeyKind.failure, slotOf(name)) })
+      if (contribution?.kind === 'failed')
+        operations.push({
+          put: this.#keyOf(KeyKind.failure, slotOf(name)),
+          value: encodeFailure({ name, reason: contribution.reason }),
+        })
+      else if (old?.kind === 'failed') operations.push({ delete: this.#keyOf(KeyKind.failure, slotOf(name)) })
     }
     const shapes = new Set(this.record.shapes)
     for (const [at, [group, sums]] of [...groups].entries()) {
@@ -147,10 +147,7 @@ export class Ledger {
 function addTo(groups: ReadonlyMap<string, GroupSums>, contribution: Contribution): Contribution {
   if (contribution.kind !== 'counted') return contribution
   const sums = groups.get(contribution.group)!
-  if (!sums.hasRoomFor(contribution)) {
-    const reason = `Its group would have more than ${maxAmounts} sums: make the varying name a part of the group`
-    return { checksum: contribution.checksum, kind: 'failed', reason }
-  }
+  if (!sums.hasRoomFor(contribution)) return { checksum: contribution.checksum, kind: 'failed', reason: tooManySums }
   sums.add(contribution, 1)
   return contribution
 }

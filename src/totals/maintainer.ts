@@ -19,10 +19,11 @@ import { pause, Waiters } from '../base/waiting.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
-import { KeyKind, requestKeyOf, sweepTotals, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
+import { requestKeyOf, sweepTotals, type TotalsRecord } from '../view/stored-totals.js'
 import { contributionOf, relativeNameOf } from './contribution.js'
 import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, watchOwn } from './definition.js'
-import { type Change, Ledger, type Step, type StoredFailure, superseded } from './ledger.js'
+import { type Failure, failuresOf, tryAgain } from './failures.js'
+import { type Change, Ledger, type Step, superseded } from './ledger.js'
 
 const retriesPerStep = 100
 /** How long changes collect while writers outpace the steps. A step costs as much as several writes. */
@@ -63,7 +64,7 @@ class Maintainer {
   #hasNews = false
   /** Whether the view has changed since the last changes were taken. */
   #hasChanges = false
-  #isSaveRequested = false
+  #isRequested = false
 
   constructor(definition: Definition, signal: AbortSignal) {
     this.#definition = definition
@@ -124,19 +125,12 @@ class Maintainer {
     this.#ledger.patiently((wait) => sweepTotals(kv, root, wait)).catch(() => {})
   }
 
-  /** A corrected function changes no key, so a new maintainer tries the failed values again. */
+  /** A corrected function changes no key, so a new maintainer tries the failed values again, as a reader's request does. */
   async #retryFailures(): Promise<void> {
-    const { kv, root, format } = this.#definition
-    const ledger = this.#ledger
+    const [definition, ledger, signal] = [this.#definition, this.#ledger, this.#signal]
     if (ledger.record.failures === 0) return
-    const signal = this.#signal
-    const prefix = fromLatin1(totalsBaseOf(root, ledger.record.generation, KeyKind.failure))
-    for await (const chunk of chunksOf(kv.values({ prefix, signal }), retriesPerStep)) {
-      const changeOf = async (failure: Uint8Array): Promise<Change> => {
-        const [name] = JSON.parse(Buffer.from(failure).toString()) as StoredFailure
-        const entry = await kv.get(fromLatin1(format.encodedPrefix + name), { signal })
-        return { name, contribution: entry === undefined ? null : contributionOf(this.#definition, entry) }
-      }
+    for await (const chunk of chunksOf(failuresOf(definition, ledger.record.generation, { signal }), retriesPerStep)) {
+      const changeOf = async ({ name }: Failure) => ({ name, contribution: await tryAgain(definition, name, signal) })
       const unsettled = this.#unsettled()
       await ledger.apply({
         changes: await Promise.all(chunk.map(changeOf)),
@@ -196,10 +190,15 @@ class Maintainer {
     const ledger = this.#ledger
     let sync: { isDone: boolean } | undefined
     for (let checkedMs = runtime.nowMs(); ;) {
+      if (sync === undefined && this.#isRequested) {
+        this.#isRequested = false
+        await this.#retryFailures()
+        sync = this.#startSync(watch)
+      }
       this.#hasNews = false
       const events = this.#take(watch)
       const { phase, generation, served } = ledger.record
-      if (sync === undefined && (this.#isSaveRequested || phase !== 'current')) sync = this.#startSync(watch)
+      if (sync === undefined && phase !== 'current') sync = this.#startSync(watch)
       const hasCaughtUp = sync?.isDone === true && events.length < this.#ledger.keysPerStep
       const spacing = Math.max(1, countDeclared() / totalsPerBookmark)
       const isCheckDue = runtime.nowMs() >= checkedMs + bookmarkIntervalMs * spacing
@@ -222,7 +221,6 @@ class Maintainer {
   /** When it is done, the watch has received every write that was acknowledged before this call. */
   #startSync(watch: DecodingWatch): { isDone: boolean } {
     const sync = { isDone: false }
-    this.#isSaveRequested = false
     const onEnd = (isOpen: boolean) => {
       sync.isDone = isOpen
       this.#wake()
@@ -244,7 +242,7 @@ class Maintainer {
     for (const { type, key } of news) {
       const isRecord = key.length === this.#definition.root.length
       if (isRecord && type === 'delete') throw superseded
-      if (!isRecord && type === 'put') this.#isSaveRequested = true
+      if (!isRecord && type === 'put') this.#isRequested = this.#hasNews = true
     }
     this.#hasChanges = false
     return watch.take(this.#ledger.keysPerStep, this.#onChanges)

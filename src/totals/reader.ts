@@ -7,7 +7,7 @@
  * 2. The record of a current read is read after the call began, and after its tracker was created.
  */
 import { inBackground } from '../base/background.js'
-import { asBuffer, fromLatin1 } from '../base/bytes.js'
+import { fromLatin1 } from '../base/bytes.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { detached } from '../base/detached.js'
 import { RefusedError, UnavailableError } from '../base/errors.js'
@@ -17,8 +17,8 @@ import type { DecodingWatch, KeyValue, ReadPosition, ScanOptions } from '../kv/k
 import { KeyKind, parseTotalsRecord, requestKeyOf, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
 import { describeSource } from './contribution.js'
 import { type Definition, isHistoryGone, ownRecordOf, recordKeyOf, subjectOf, watchOwn } from './definition.js'
+import { type Failure, failuresOf, tooManySums, tryAgain } from './failures.js'
 import { checkAllValues } from './function-check.js'
-import type { StoredFailure } from './ledger.js'
 import { type Goal, hasReached, Tracker } from './tracker.js'
 
 /** One call. Its signal also carries its deadline. */
@@ -65,12 +65,12 @@ export class TotalsReader {
 
   /** Reads the record, and the entry of a group if one is given. */
   async read(group: string | undefined, read: Read): Promise<Found> {
+    if (!read.isStale) return this.#watching(() => this.#readCurrent(group, read))
     for (;;) {
-      const found = await (read.isStale
-        ? this.#readStored(group, read)
-        : this.#watching(() => this.#readCurrent(group, read)))
+      const found = await this.#readStored(group, read)
       if (!hasFailures(found.record)) return found
-      await this.#throwFailure(found.record, read)
+      const failure = await this.#firstFailure(found.record, read)
+      if (failure !== undefined) throw this.#stopped(found.record, failure)
     }
   }
 
@@ -97,7 +97,8 @@ export class TotalsReader {
         const changes = await this.#listen(read.signal)
         const { record } = await this.#fetch(undefined, read.signal)
         if (record.served !== null) return this.confirm(record, read.signal)
-        await this.#nextChange(changes, record, read)
+        read.awaited = delayOf(record)
+        await this.#nextChange(changes, read)
       }
     })
   }
@@ -135,6 +136,10 @@ export class TotalsReader {
       if (record.phase === 'current') {
         const isSuited = tracker?.suits(record) === true
         if (isSuited && goal && hasReached(record.cursor!, goal)) {
+          if (hasFailures(record)) {
+            await this.#awaitCorrection(changes, record, read)
+            continue
+          }
           read.awaited = 'this process is comparing its function with the one that maintains them'
           if (record.function !== this.#definition.digest) await unlessAborted(tracker.audit(), signal)
           return found
@@ -143,9 +148,10 @@ export class TotalsReader {
           if (this.#tracker === tracker) this.#track(record)
           continue
         }
-        if (!goal) this.#requestSave()
+        if (!goal) this.#request()
       }
-      await this.#nextChange(changes, record, read)
+      read.awaited = delayOf(record)
+      await this.#nextChange(changes, read)
     }
   }
 
@@ -165,8 +171,8 @@ export class TotalsReader {
     return this.#tracker
   }
 
-  /** Asks for a newer cursor. A client that may not write waits for the one that the maintainer saves by itself. */
-  #requestSave(): void {
+  /** Asks for a retry and a newer cursor. A client that may not write waits for the maintainer's next bookmark. */
+  #request(): void {
     const { kv, root, runtime } = this.#definition
     if (runtime.nowMs() < this.#requestedMs + requestIntervalMs) return
     this.#requestedMs = runtime.nowMs()
@@ -193,19 +199,32 @@ export class TotalsReader {
     }
   }
 
-  /** Returns only if the failures have been corrected since the record was read. */
-  async #throwFailure({ generation, failures }: TotalsRecord, { signal }: Read): Promise<void> {
-    const definition = this.#definition
-    const prefix = fromLatin1(totalsBaseOf(definition.root, generation, KeyKind.failure))
-    for await (const value of definition.kv.values({ prefix, limit: 1, signal, timeoutMs })) {
-      const [name, reason] = JSON.parse(asBuffer(value).toString()) as StoredFailure
-      const key = describeSource(definition, fromLatin1(definition.format.encodedPrefix + name))
-      const others = failures === 1 ? '' : ` and ${failures - 1} more`
-      throw new RefusedError(
-        'TOTALS_STOPPED',
-        `The ${subjectOf(definition)} have stopped at the key ${key}${others}: ${reason}. Correct or delete the value, or correct the function`,
-      )
-    }
+  /** Resolves to undefined if the failures have been corrected since the record was read. */
+  async #firstFailure({ generation }: TotalsRecord, { signal }: Read): Promise<Failure | undefined> {
+    return (await Array.fromAsync(failuresOf(this.#definition, generation, { limit: 1, signal })))[0]
+  }
+
+  #describeFailure({ failures }: TotalsRecord, { name, reason }: Failure): string {
+    const key = describeSource(this.#definition, fromLatin1(this.#definition.format.encodedPrefix + name))
+    return `have stopped at the key ${key}${failures === 1 ? '' : ` and ${failures - 1} more`}: ${reason}`
+  }
+
+  #stopped(record: TotalsRecord, failure: Failure): RefusedError {
+    return new RefusedError(
+      'TOTALS_STOPPED',
+      `The ${subjectOf(this.#definition)} ${this.#describeFailure(record, failure)}. Correct or delete the value, or correct the function`,
+    )
+  }
+
+  /** Throws `TOTALS_STOPPED`, unless this process's function is correct for the failed value, so that waiting may help. */
+  async #awaitCorrection(changes: number, record: TotalsRecord, read: Read): Promise<void> {
+    const failure = await this.#firstFailure(record, read)
+    if (failure === undefined) return
+    const own = await tryAgain(this.#definition, failure.name, read.signal)
+    if (own?.kind === 'failed' || failure.reason === tooManySums) throw this.#stopped(record, failure)
+    this.#request()
+    read.awaited = `they ${this.#describeFailure(record, failure)}. This process's function does not fail there, but another process maintains them`
+    await this.#nextChange(changes, read)
   }
 
   /** Makes sure that the record is watched, and resolves to the number of its changes so far. */
@@ -233,11 +252,7 @@ export class TotalsReader {
     return watch
   }
 
-  async #nextChange(changes: number, record: TotalsRecord, read: Read): Promise<void> {
-    read.awaited =
-      record.served === record.generation
-        ? 'their maintainer is behind, or no process that may write has declared them'
-        : `they are being built, and have counted ${record.values} values`
+  async #nextChange(changes: number, read: Read): Promise<void> {
     if (this.#changes === changes)
       await unlessAborted(this.#changed.wait(this.#definition.runtime, requestIntervalMs), read.signal)
   }
@@ -277,6 +292,11 @@ export class TotalsReader {
 }
 
 const hasFailures = ({ served, generation, failures }: TotalsRecord): boolean => served === generation && failures > 0
+
+const delayOf = ({ served, generation, values }: TotalsRecord): string =>
+  served === generation
+    ? 'their maintainer is behind, or no process that may write has declared them'
+    : `they are being built, and have counted ${values} values`
 
 function isServing(entry: KeyValue | undefined, id: string, served: string | null): boolean {
   const record = parseTotalsRecord(entry)

@@ -7,20 +7,19 @@
  * 1. It starts at a cursor of the record, so its syncs also prove that the store still has that cursor's history.
  * 2. If another function maintains the totals, every key is either compared with this process's function, or waits to be.
  */
-import { toLatin1 } from '../base/bytes.js'
 import { type LinkedSignal, linkSignals } from '../base/signals.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { shardOf } from '../protocol/keys/sharding.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import type { TotalsRecord } from '../view/stored-totals.js'
 import { type Definition, watchOwn } from './definition.js'
-import { type CheckOptions, checkAllValues, checkKeys } from './function-check.js'
+import { type CheckOptions, checkAllValues, UncheckedChanges } from './function-check.js'
 
 /** The revision of the last write to the view, by shard. */
 export type Goal = ReadonlyMap<number, number>
 
-/** Beyond this, checking all values again is cheaper than remembering the keys. */
-const maxUncheckedKeys = 100_000
+/** Beyond this, checking all values again is cheaper than remembering the changes. */
+const maxUncheckedChanges = 100_000
 
 export function hasReached(cursor: string, goal: Goal): boolean {
   if (goal.size === 0) return true
@@ -53,8 +52,8 @@ export class Tracker {
   readonly #watch: DecodingWatch | undefined
   readonly #ended: Promise<void> | undefined
   readonly #revisions = new Map<number, number>()
-  /** The keys that have changed since they were checked. Undefined if the process's own function maintains them. */
-  #unchecked: Set<string> | undefined
+  /** Undefined if the process's own function maintains the totals. */
+  #unchecked: UncheckedChanges | undefined
   #hasCheckedAll = false
 
   constructor(definition: Definition, record: TotalsRecord, signal: AbortSignal, onProgress: () => void) {
@@ -62,7 +61,7 @@ export class Tracker {
     this.cursor = record.cursor!
     this.#stop = linkSignals([signal])
     this.#check = { definition, generation: record.generation, signal, onProgress }
-    if (record.function !== digest) this.#unchecked = new Set()
+    if (record.function !== digest) this.#unchecked = new UncheckedChanges(this.#check)
     try {
       const { shards } = decodeCursor(this.cursor)
       this.#watch = watchOwn(kv, { prefix: format.prefix, cursor: this.cursor, signal: this.#stop.signal })
@@ -78,11 +77,11 @@ export class Tracker {
   }
 
   #note(changes: readonly WatchChange[], shards: number): void {
-    for (const { key, revision } of changes) {
-      this.#revisions.set(shardOf(key, shards), revision)
-      this.#unchecked?.add(toLatin1(key))
+    for (const change of changes) {
+      this.#revisions.set(shardOf(change.key, shards), change.revision)
+      this.#unchecked?.add(change)
     }
-    if ((this.#unchecked?.size ?? 0) > maxUncheckedKeys) this.close()
+    if ((this.#unchecked?.size ?? 0) > maxUncheckedChanges) this.close()
   }
 
   get isAuditing(): boolean {
@@ -106,9 +105,8 @@ export class Tracker {
 
   /** Compares the counted values with the process's function. Call it after a sync. Rejects with `TOTALS_MISMATCH`. */
   readonly audit = coalesced(async (): Promise<void> => {
-    if (this.#unchecked !== undefined && !this.#hasCheckedAll) await checkAllValues(this.#check)
-    this.#hasCheckedAll = true
-    if (this.#unchecked !== undefined) await checkKeys(this.#check, this.#unchecked)
+    if (this.#unchecked !== undefined) this.#hasCheckedAll ||= await checkAllValues(this.#check)
+    await this.#unchecked?.check(this.sync)
   })
 
   close(): void {

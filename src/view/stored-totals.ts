@@ -63,7 +63,7 @@ export function totalsRootOf(viewPrefix: string, name: string): string {
   return stem + formatTag(fnv1aOfLatin1(stem, 0, stem.length).toString(16).padStart(tagLength, '0'))
 }
 
-/** Returns the key by which a reader asks the maintainer to save its cursor. It directly follows the record. */
+/** Returns the key by which a reader asks the maintainer to retry failures and save its cursor. It follows the record. */
 export const requestKeyOf = (root: string): Buffer => fromLatin1(`${root}!`)
 
 export const totalsBaseOf = (root: string, generation: string, kind: KeyKind): string => `${root}/${generation}${kind}`
