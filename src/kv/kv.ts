@@ -356,6 +356,8 @@ export interface WatchDecoder<Event> {
 
 /** @internal The watch of a store that has views. */
 export interface DecodingWatch extends Watch {
+  /** Whether changes that trickle in may collect briefly before they arrive. A `sync` ends that delay. */
+  takesBatches: boolean
   decoded<Event>(decoder: WatchDecoder<Event>): AsyncIterableIterator<Event, void, void>
   /** Passes the changes of each response to `apply` as it arrives, until the watch ends. It replaces the iteration. */
   consume(apply: (changes: readonly WatchChange[]) => void): Promise<void>

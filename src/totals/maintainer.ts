@@ -15,7 +15,7 @@ import { fromLatin1 } from '../base/bytes.js'
 import { CompactedError } from '../base/errors.js'
 import { linkSignals } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
-import { pause, Waiters } from '../base/waiting.js'
+import { Waiters } from '../base/waiting.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
@@ -26,8 +26,6 @@ import { type Failure, failuresOf, tryAgain } from './failures.js'
 import { type Change, Ledger, type Step, superseded } from './ledger.js'
 
 const retriesPerStep = 100
-/** How long changes collect while writers outpace the steps. A step costs as much as several writes. */
-const gatherMs = 10
 /**
  * Writes to other keys push the saved cursor out of the history, and a successor would then have to build again. So it is
  * saved when the view's shards have advanced this far. These writes advance the shards too, so many totals share one
@@ -62,8 +60,6 @@ class Maintainer {
   readonly #waiters = new Waiters()
   #ledger!: Ledger
   #hasNews = false
-  /** Whether the view has changed since the last changes were taken. */
-  #hasChanges = false
   #isRequested = false
 
   constructor(definition: Definition, signal: AbortSignal) {
@@ -71,16 +67,12 @@ class Maintainer {
     this.#signal = signal
     const range = { gte: recordKeyOf(definition), lte: requestKeyOf(definition.root) }
     this.#control = watchOwn(definition.kv, { ...range, signal })
+    this.#control.takesBatches = true
   }
 
   readonly #wake = (): void => {
     this.#hasNews = true
     this.#waiters.wakeAll()
-  }
-
-  readonly #onChanges = (): void => {
-    this.#hasChanges = true
-    this.#wake()
   }
 
   async run(confirm: ConfirmFunction): Promise<never> {
@@ -210,8 +202,6 @@ class Maintainer {
         await ledger.apply({ changes: this.#changesOf(events), fields, fieldsUpTo: () => this.#unsettled() })
         if (hasCaughtUp) sync = undefined
         if (hasCaughtUp && served !== null && served !== generation) this.#sweep()
-        if (this.#hasChanges && events.length < this.#ledger.keysPerStep && !runtime.isManual)
-          await pause(runtime, gatherMs, this.#signal)
       } else if (!this.#hasNews)
         // A test that moves a manual clock by days must not pay for a timer each second.
         await this.#waiters.wait(runtime, runtime.isManual ? Number.POSITIVE_INFINITY : bookmarkIntervalMs * spacing)
@@ -244,8 +234,11 @@ class Maintainer {
       if (isRecord && type === 'delete') throw superseded
       if (!isRecord && type === 'put') this.#isRequested = this.#hasNews = true
     }
-    this.#hasChanges = false
-    return watch.take(this.#ledger.keysPerStep, this.#onChanges)
+    const changes = watch.take(this.#ledger.keysPerStep, this.#wake)
+    // A poll and a step for each write would slow down the writers. A lone write is not delayed, because its writer may
+    // be waiting to read it.
+    if (changes.length > 0) watch.takesBatches = changes.findIndex(({ isLast }) => isLast) < changes.length - 1
+    return changes
   }
 
   /** Returns the last change of each key. */

@@ -230,6 +230,7 @@ export class TotalsReader {
   /** Makes sure that the record is watched, and resolves to the number of its changes so far. */
   async #listen(signal: AbortSignal): Promise<number> {
     this.#records ??= detached(() => this.#watchRecord())
+    this.#records.takesBatches = false
     await unlessAborted(this.#records.ready, signal)
     return this.#changes
   }
@@ -262,7 +263,7 @@ export class TotalsReader {
     try {
       return await work()
     } finally {
-      this.#calls--
+      if (--this.#calls === 0 && this.#records !== undefined) this.#records.takesBatches = true
       this.#lastCallMs = this.#definition.runtime.nowMs()
       this.#idle.wakeWithin(idleMs)
     }
