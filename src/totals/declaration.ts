@@ -8,12 +8,12 @@
 import { inBackground } from '../base/background.js'
 import { detached } from '../base/detached.js'
 import { ClosedError, messageOf, QuorateError, UnavailableError } from '../base/errors.js'
-import { failureFields } from '../base/notice-fields.js'
 import { checkTimeout } from '../base/options/options.js'
 import { backoff, isTransient } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import { overdue, pause, waitAtMost } from '../base/waiting.js'
+import { warnOnce } from '../base/warn-once.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Locks } from '../lock/index.js'
 import type { TotalsRecord } from '../view/stored-totals.js'
@@ -103,7 +103,7 @@ export class Declaration {
   }
 
   async #keepCampaigning(signal: AbortSignal): Promise<void> {
-    const { kv, runtime } = this.definition
+    const { runtime } = this.definition
     for (let failures = 0; !signal.aborted; failures++) {
       const startMs = runtime.nowMs()
       try {
@@ -114,12 +114,8 @@ export class Declaration {
         if (runtime.nowMs() - startMs > electionTtlMs) failures = 0
         const isPassing = isTransient(error, { idempotent: true }) || hasCode(error, 'LOCK_LOST')
         const problem = isPassing ? undefined : `this process cannot maintain them: ${messageOf(error)}`
-        if (problem !== undefined && problem !== this.#problem && !hasCode(error, 'NOT_ALLOWED'))
-          workOf(kv).report(
-            'warn',
-            `the ${subjectOf(this.definition)} wait, because ${problem}`,
-            failureFields('BACKGROUND_FAILURE', error),
-          )
+        if (problem !== undefined && !hasCode(error, 'NOT_ALLOWED'))
+          warnOnce('QUORATE_TOTALS', `this process cannot maintain the ${subjectOf(this.definition)}`, messageOf(error))
         this.#problem = problem
         await pause(runtime, backoff(failures, 50, electionTtlMs), signal).catch(() => {})
       }

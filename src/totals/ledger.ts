@@ -36,7 +36,7 @@ export interface Step {
   readonly fieldsUpTo: (last: Change) => Fields
 }
 
-/** Another process has changed the record. */
+/** The maintainer must start again from the stored record, for example because another process has changed it. */
 export const superseded = Symbol('superseded')
 
 export const shapeOf = (parts: readonly unknown[]): string => parts.map((part) => typeOfPart(part).name).join()

@@ -13,9 +13,10 @@
  */
 import { fromLatin1 } from '../base/bytes.js'
 import { CompactedError } from '../base/errors.js'
+import { backoff } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
-import { Waiters } from '../base/waiting.js'
+import { pause, Waiters } from '../base/waiting.js'
+import { warnOnce } from '../base/warn-once.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
@@ -38,10 +39,16 @@ const totalsPerBookmark = 10
 /** Rejects with RefusedError `TOTALS_MISMATCH` unless the process's function agrees with the stored contributions. */
 export type ConfirmFunction = (record: TotalsRecord, signal: AbortSignal) => Promise<void>
 
+/** A history that is too short would otherwise cause one build after another, without a pause. */
+const promptRestarts = 3
+const maxRestartDelayMs = 5000
+
 /** Maintains the totals until it rejects, which it does when the signal aborts. */
 export async function maintain(definition: Definition, confirm: ConfirmFunction, elected: AbortSignal): Promise<never> {
-  for (;;) {
+  const { runtime } = definition
+  for (let restarts = 0; ; restarts++) {
     const { signal, abort } = linkSignals([elected])
+    const startMs = runtime.nowMs()
     try {
       await new Maintainer(definition, signal).run(confirm)
     } catch (error) {
@@ -49,6 +56,13 @@ export async function maintain(definition: Definition, confirm: ConfirmFunction,
     } finally {
       abort()
     }
+    if (runtime.nowMs() - startMs > maxRestartDelayMs) restarts = 0
+    if (restarts < promptRestarts) continue
+    warnOnce(
+      'QUORATE_TOTALS',
+      `the ${subjectOf(definition)} keep starting over, probably because the store's history is too short for them: raise \`tuning.historyBytes\``,
+    )
+    await pause(runtime, backoff(restarts - promptRestarts, 100, maxRestartDelayMs), elected)
   }
 }
 
@@ -89,16 +103,13 @@ class Maintainer {
       else await this.#startBuild()
     }
     await this.#retryFailures()
-    for (;;) {
-      this.#sweep()
-      try {
-        await this.#follow()
-      } catch (error) {
-        if (!isHistoryGone(error)) throw error
-        const text = `builds the ${subjectOf(definition)} again, because the store's history does not reach back to them`
-        workOf(kv).report('info', text, { code: 'TOTALS_REBUILD' })
-        await this.#startBuild()
-      }
+    this.#sweep()
+    try {
+      return await this.#follow()
+    } catch (error) {
+      if (!isHistoryGone(error)) throw error
+      await this.#startBuild()
+      throw superseded
     }
   }
 
