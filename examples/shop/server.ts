@@ -11,6 +11,10 @@ await store.ready()
 const shop = openShop(store.kv)
 // If a new release declares another index, this builds it. Otherwise each call costs one read.
 await Promise.all([shop.users.buildIndexes(), shop.orders.buildIndexes(), shop.spending.buildIndexes()])
+const sales = await store.totals(shop.orders, 'sales', ({ product, status, quantity, total }) => [
+  [product, status],
+  { orders: 1, quantity, revenue: total },
+])
 if (SHIPPERS !== '0') shop.startShipping(Number(SHIPPERS))
 
 /** A request that arrives while the job is running, in any process, waits for the same job. */
@@ -39,6 +43,8 @@ async function handle(request: IncomingMessage): Promise<unknown> {
       return shop.placeOrder(body)
     case 'GET /orders':
       return shop.ordersOf(query.get('user') ?? '', query.get('cursor'), Number(query.get('limit') ?? 20))
+    case 'GET /sales':
+      return sales.page({ limit: 100, cursor: query.get('cursor') })
     case 'POST /spending':
       return rebuildSpending()
     case 'GET /spending':

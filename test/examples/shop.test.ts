@@ -104,6 +104,15 @@ describe('the example shop', function () {
         await checkBooks(client.kv)
         expect(await shop.orders.indexes.status.count({ prefix: 'shipped' })).to.equal(orders.length)
 
+        const sales = Object.keys(prices)
+          .sort()
+          .map((id) => {
+            const sold = orders.filter(({ product }) => product === id)
+            const [quantity, revenue] = [sum(sold.map((each) => each.quantity)), sum(sold.map(({ total }) => total))]
+            return { key: [id, 'shipped'], value: { orders: sold.length, quantity, revenue } }
+          })
+        for (const at of [0, 1, 2]) expect((await send(at, '/sales')).body).to.deep.equal({ entries: sales })
+
         expect((await send(1, '/spending', {})).body).to.deep.equal({ orders: orders.length, users: 4 })
         const spent = customers.map((id) => sum(orders.map(({ user, total }) => (user === id ? total : 0))))
         const best = (await send(2, '/spending')).body as Page<{ value: number }>
