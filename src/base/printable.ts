@@ -11,6 +11,8 @@ const unsafe = /[\p{Cc}\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu
 
 const escaped = (character: string) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`
 
+export const isPrintable = (text: string): boolean => text.search(unsafe) < 0
+
 /** Escapes every unsafe character, including tabs and line feeds. */
 export function printable(text: string): string {
   return text.replace(unsafe, escaped)

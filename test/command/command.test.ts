@@ -114,7 +114,7 @@ describe('npx quorate', () => {
       await store.close()
 
       const local = ['--local', location]
-      expect((await quorate('scan', 'a', ...local)).out).to.equal('a\\u001b[2J\\u000a\t\ufffd\n')
+      expect((await quorate('scan', 'a', ...local)).out).to.equal('"a\\u001b[2J\\n"\t\ufffd\n')
       const [entry] = (await quorate('scan', 'a', '--json', ...local)).out.split('\n')
       expect(JSON.parse(entry!)).to.deep.include({ key: 'a\u001b[2J\n', value: { base64: '/w==' } })
       expect((await quorate('get', 'a\u001b[2J\n', ...local)).error).to.include('is not UTF-8 text')

@@ -20,8 +20,8 @@ export interface Entry {
   readonly ttlMs?: number | undefined
 }
 
-/** `scan --json` prints the last two. Its output can be imported, but a write cannot set them. */
-const fields = ['key', 'value', 'ttlMs', 'version', 'revision']
+/** `scan --json` prints the last three. Its output can be imported, but a write cannot set them. */
+const fields = ['key', 'value', 'ttlMs', 'printedKey', 'version', 'revision']
 const csvAdvice = 'for CSV, name the column with the keys in --key'
 const arrayAdvice = "convert a JSON array with jq -c '.[]'"
 export const limitAdvice = 'if the store has a higher one, pass it in --max-value-bytes'
