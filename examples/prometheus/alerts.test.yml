@@ -517,3 +517,49 @@ tests:
           - exp_labels: { severity: warning, job: quorate }
             exp_annotations:
               summary: "No node can count the queues, so the other queue alerts cannot fire."
+
+  - name: QuorateTotalsStopped
+    interval: 1m
+    input_series:
+      - series: 'quorate_totals{job="quorate", instance="a", state="stopped"}'
+        values: 0 1
+      - series: 'quorate_totals{job="quorate", instance="a", state="ready"}'
+        values: 5 4
+    alert_rule_test:
+      - { alertname: QuorateTotalsStopped, eval_time: 0m, exp_alerts: [] }
+      - alertname: QuorateTotalsStopped
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate }
+            exp_annotations:
+              summary: "Some totals refuse reads, because their function fails for a value. `quorate totals` names its key."
+
+  - name: QuorateTotalsBehind
+    interval: 1m
+    input_series:
+      - series: 'quorate_totals_max_lag_writes{job="quorate", instance="a"}'
+        values: 9000 10000x11
+    alert_rule_test:
+      - { alertname: QuorateTotalsBehind, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateTotalsBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate }
+            exp_annotations:
+              summary: "Some totals are at least 10,000 writes behind. `quorate totals` names them."
+
+  - name: QuorateTotalsUnreadable
+    interval: 1m
+    input_series:
+      - series: 'quorate_totals_readable{job="quorate", instance="a"}'
+        values: 0x12
+      - series: 'quorate_totals_readable{job="quorate", instance="b"}'
+        values: 1 0x11
+    alert_rule_test:
+      - { alertname: QuorateTotalsUnreadable, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateTotalsUnreadable
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate }
+            exp_annotations:
+              summary: "No node can list the totals, so the other alerts of totals cannot fire."

@@ -192,3 +192,24 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No node can count the queues, so the other queue alerts cannot fire."
+
+  # Every node reports the totals of the whole cluster too.
+  - name: quorate-totals
+    rules:
+      - alert: QuorateTotalsStopped
+        expr: max by (job) (quorate_totals{state="stopped"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Some totals refuse reads, because their function fails for a value. `quorate totals` names its key."
+      - alert: QuorateTotalsBehind
+        expr: max by (job) (quorate_totals_max_lag_writes) >= 10000
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some totals are at least 10,000 writes behind. `quorate totals` names them."
+      - alert: QuorateTotalsUnreadable
+        expr: max by (job) (quorate_totals_readable) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "No node can list the totals, so the other alerts of totals cannot fire."

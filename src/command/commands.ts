@@ -19,11 +19,12 @@ import { keyId, restore, verify } from './restore.js'
 import { salvage } from './salvage.js'
 import { init, serve } from './serve.js'
 import { status } from './status.js'
+import { totals } from './totals.js'
 import { exportKeys } from './transfer/export.js'
 import { importKeys } from './transfer/import.js'
 
 const groups: Readonly<Record<string, Commands>> = {
-  Keys: { get, put, delete: remove, scan, watch, export: exportKeys, import: importKeys, indexes },
+  Keys: { get, put, delete: remove, scan, watch, export: exportKeys, import: importKeys, indexes, totals },
   'Locks and queues': { lock, locks, queues, queue, failed, retry, pause, resume },
   MapReduce: { run, jobs, map, reduce },
   Cluster: { serve, init, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },

@@ -192,6 +192,15 @@ const queuesAndBackups = {
     'queue',
     'outcome',
   ),
+  totals_readable: gauge('Whether the totals could be listed. If not, the other gauges of totals have no series.'),
+  totals: gauge('Number of totals in the store, by state: `building`, `ready` or `stopped`.', 'state'),
+  totals_max_lag_writes: gauge(
+    'The largest number of writes to a view that its totals have not counted yet, up to 10,000.',
+  ),
+  totals_beyond_history: gauge(
+    "Number of totals whose lag is unknown, because the store's history no longer reaches back to them. They are " +
+      'built again when a process declares them.',
+  ),
   archive_age_seconds: gauge(
     'The age of the last restore point that the destination has confirmed, or the time since archiving began if there ' +
       'is none. It reaches 60 in an idle cluster. Only members with the option `archive` report it.',

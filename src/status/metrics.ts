@@ -1,9 +1,9 @@
 /**
  * Formats the metrics of a store: those that follow from its status, and those that describe how it is used (its
- * callers' operations and locks, its storage, and the queues and backups). metric-table.ts describes each of them.
+ * callers' operations and locks, its storage, and the queues, totals and backups). metric-table.ts describes each.
  *
- * Invariant: no label holds a key, a lock's name, a job's id or group, or an error message, so the number of series
- * does not grow with use.
+ * Invariant: no label holds a key, a view's prefix, a lock's name, a job's id or group, or an error message, so the
+ * number of series does not grow with use.
  */
 import { protocol } from '../base/protocol.js'
 import { checkOutcomes } from '../cluster/check/verdict.js'
@@ -14,6 +14,7 @@ import type { NodeStatus } from './node-status.js'
 import { family, histogram, type Sample, single } from './prometheus.js'
 import { jobStates, type QueueReport } from './queues.js'
 import type { LocalStatus, Measurements, Monitor } from './store-status.js'
+import type { TotalsReport } from './totals.js'
 
 export function toMetrics(status: NodeStatus): string {
   const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
@@ -227,6 +228,18 @@ export function queueMetrics({ queues, moreQueues, queuesFailure }: QueueReport)
       'queue_paused',
       queues.map(({ name, paused }) => [{ queue: name }, Number(paused)]),
     ),
+  ].join('')
+}
+
+export function totalsMetrics({ totalsSummary: summary }: TotalsReport): string {
+  return [
+    family('totals_readable', single(Number(summary !== null))),
+    family(
+      'totals',
+      Object.entries(summary?.states ?? {}).map(([state, count]) => [{ state }, count]),
+    ),
+    family('totals_max_lag_writes', single(summary?.maxLag)),
+    family('totals_beyond_history', single(summary?.beyondHistory)),
   ].join('')
 }
 

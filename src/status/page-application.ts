@@ -1,6 +1,6 @@
 /**
- * Renders the first part of the status page, which shows the application's things: locks, queues, indexes, jobs, the
- * archive and disk space. The invariant of page.ts holds here too.
+ * Renders the first part of the status page, which shows the application's things: locks, queues, indexes, totals,
+ * jobs, the archive and disk space. The invariant of page.ts holds here too.
  */
 import type { LockInspection } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
@@ -9,12 +9,17 @@ import type { IndexBuildReport } from './index-builds.js'
 import { jobsUrl } from './page-jobs.js'
 import { jobStates, type QueueReport } from './queues.js'
 import type { Measurements, StoreStatus } from './store-status.js'
+import { describeLag, type TotalsReport } from './totals.js'
 
 /** What the page shows of a node or a local store. */
 type StoreEntry = Pick<StoreStatus, 'id' | 'failure' | 'isClosed' | 'jobs' | 'archive' | 'diskSpace'> &
   Pick<Measurements, 'disk'>
 
-export interface PageContent extends ClusterStatus, Partial<QueueReport>, Partial<IndexBuildReport> {
+export interface PageContent
+  extends ClusterStatus,
+    Partial<QueueReport>,
+    Partial<IndexBuildReport>,
+    Partial<TotalsReport> {
   /** The node that served the request. */
   readonly nodeId: string
   /** Present for a local store, which has no nodes or groups. */
@@ -38,6 +43,7 @@ export function applicationSections(content: PageContent, nowMs: number): Markup
     queueTable(content),
     indexTable(content),
     indexBuildTable(content),
+    totalsTable(content),
     jobTable(stores),
     archiveTable(content),
     diskTable(stores),
@@ -97,6 +103,17 @@ function indexTable({ indexes = [], moreIndexes = 0 }: PageContent): Markup {
   )
   const note = moreIndexes === 0 ? html`` : html`<p class="soft">and ${moreIndexes} more indexes</p>`
   return section('Indexes', rows, ['view', 'index', 'state'], note)
+}
+
+function totalsTable({ totals = [], moreTotals = 0, totalsFailure = null }: PageContent): Markup {
+  if (totalsFailure !== null) return html`<p class="bad">The totals could not be read: ${totalsFailure}</p>`
+  const rows = totals.map((each) => {
+    const { view, name, state, values, failedValues } = each
+    const cells = [formatNumber(values), formatNumber(failedValues), describeLag(each) ?? '']
+    return html`<tr><td>${view}</td><td>${name}</td><td${state === 'stopped' ? html` class="bad"` : ''}>${state}</td>${cells.map((cell) => html`<td>${cell}</td>`)}</tr>`
+  })
+  const note = moreTotals === 0 ? html`` : html`<p class="soft">and ${moreTotals} more totals</p>`
+  return section('Totals', rows, ['view', 'name', 'state', 'values', 'failed values', 'lag'], note)
 }
 
 function jobTable(stores: readonly StoreEntry[]): Markup {

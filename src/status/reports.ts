@@ -7,12 +7,21 @@ import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { localProbes, notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
 import { IndexBuildFinder } from './index-builds.js'
-import { backupMetrics, callerMetrics, localMetrics, memberMetrics, queueMetrics, toMetrics } from './metrics.js'
+import {
+  backupMetrics,
+  callerMetrics,
+  localMetrics,
+  memberMetrics,
+  queueMetrics,
+  toMetrics,
+  totalsMetrics,
+} from './metrics.js'
 import type { NodeStatus } from './node-status.js'
 import type { PageContent } from './page-application.js'
 import { type JobQuery, readJobs, type ShownJobs } from './queue-jobs.js'
 import { failedReport, QueueCounter } from './queues.js'
 import type { Measurements, Monitor, StoreStatus } from './store-status.js'
+import { failedTotalsReport, TotalsCounter } from './totals.js'
 
 /** The part of a node that the handler needs. */
 export interface StatusSource {
@@ -45,6 +54,7 @@ export class Reports {
   readonly #source: StatusSource | StatusStore
   readonly #queues: QueueCounter | undefined
   readonly #indexes: IndexBuildFinder | undefined
+  readonly #totals: TotalsCounter | undefined
   #pending: Promise<PageContent> | null = null
 
   /** Throws InvalidArgumentError. */
@@ -57,6 +67,7 @@ export class Reports {
     const kv = source.monitor?.kv
     this.#queues = kv && new QueueCounter(kv)
     this.#indexes = kv && new IndexBuildFinder(kv)
+    this.#totals = kv && new TotalsCounter(kv)
   }
 
   async #status(): Promise<StoreStatus & Measurements> {
@@ -77,15 +88,18 @@ export class Reports {
   async metrics(): Promise<string> {
     const status = await this.#status()
     const ofStatus = status.role === 'local' ? localMetrics(status) : toMetrics(status)
-    const [{ monitor }, queues] = [this.#source, this.#queues]
-    if (monitor === undefined || queues === undefined) return ofStatus
-    if (status.role === 'local') return ofStatus + callerMetrics(monitor) + queueMetrics(await queues.read())
+    const [{ monitor }, queues, totals] = [this.#source, this.#queues, this.#totals]
+    if (monitor === undefined || queues === undefined || totals === undefined) return ofStatus
     // A count that is bound to time out would only delay the scrape.
-    const [notReady] = notReadyReasons(status)
-    const counting = notReady === undefined ? queues.read() : failedReport(notReady)
-    const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs?.()])
-    const ofNode = ofStatus + memberMetrics(status.metrics) + callerMetrics(monitor)
-    return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
+    const [notReady] = status.role === 'local' ? [] : notReadyReasons(status)
+    const [queueReport, totalsReport, backupAtMs] = await Promise.all([
+      notReady === undefined ? queues.read() : failedReport(notReady),
+      notReady === undefined ? totals.read() : failedTotalsReport(notReady),
+      monitor.lastBackupAtMs?.(),
+    ])
+    const ofUse = callerMetrics(monitor) + queueMetrics(queueReport) + totalsMetrics(totalsReport)
+    if (status.role === 'local') return ofStatus + ofUse
+    return ofStatus + memberMetrics(status.metrics) + ofUse + backupMetrics(backupAtMs)
   }
 
   /** Rejects with InvalidArgumentError if the query is invalid. */
@@ -107,7 +121,7 @@ export class Reports {
   async #readContent(): Promise<PageContent> {
     const source = this.#source
     let locksFailure: string | null = null
-    const [overview, locks, report, builds, lastBackupAtMs = null] = await Promise.all([
+    const [overview, locks, report, builds, totals, lastBackupAtMs = null] = await Promise.all([
       this.#readOverview(),
       source.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
         locksFailure = messageOf(error)
@@ -115,6 +129,7 @@ export class Reports {
       }),
       this.#queues?.read(),
       this.#indexes?.read(),
+      this.#totals?.read(),
       source.monitor?.lastBackupAtMs?.(),
     ])
     return {
@@ -124,6 +139,7 @@ export class Reports {
       locksFailure,
       ...report,
       ...builds,
+      ...totals,
       lastBackupAtMs,
     }
   }

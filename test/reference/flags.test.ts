@@ -28,11 +28,11 @@ const onBoth = (line: string, printed: RegExp): Case[] => [
 /** `printed` is matched against the result if a line has `--out`. */
 const cases: readonly Case[] = [
   [`status --json ${cluster}`, /"problems":\[\]/],
-  ...onBoth('get shop/a --json', /"value":"tea"/),
-  ...onBoth('put NEW milk --ttl-ms 315360000000 --if-version 0 --json', /"version":1/),
-  ...onBoth('delete other', /^deleted/),
-  ...onBoth('scan shop/ --limit 1 --reverse --keys --json', /^"shop\/b"\n$/),
-  ['watch shop/ --json --seeds SEED --transport tcp.mjs', /"key":"shop\/b"/],
+  ...onBoth('get shop/a --parts --json', /"value":"tea"/),
+  ...onBoth('put NEW milk --parts --ttl-ms 315360000000 --if-version 0 --json', /"version":1/),
+  ...onBoth('delete other --parts', /^deleted/),
+  ...onBoth('scan shop/ --parts --limit 1 --reverse --keys --json', /^"shop\/b"\n$/),
+  ['watch shop/ --parts --json --seeds SEED --transport tcp.mjs', /"key":"shop\/b"/],
   ...onBoth('export NEW --prefix shop/ --unencrypted', /: 2 keys exported/),
   ...onBoth(
     `import odd.csv --key x --prefix odd/ ${dialect} --keep-last --skip-bad-records 1 --reset-indexes --max-value-bytes 16777216`,
@@ -42,6 +42,7 @@ const cases: readonly Case[] = [
   ['lock NEW --local local --try --ttl-ms 3600000 --key-prefix locks/ -- true', /^$/],
   [`locks --key-prefix quorate/lock/ --json ${cluster}`, /"name":"held"/],
   ...onBoth('indexes people/ --drop name --json', /"dropped"/),
+  ...onBoth('totals people/ --drop count --json', /"dropped"/),
   [`jobs --cancel endless --json ${cluster}`, /"cancelled"/],
   ['jobs --follow short --seeds SEED --transport tcp.mjs', /^short: 1 pairs/],
   ...onBoth('queues --json', /"name":"mails"/),
@@ -118,6 +119,9 @@ describe('the flags of the reference', () => {
     site = await openSite()
     await site.open('b', { seeds: [site.address] })
     await site.node.locks.acquire('held', { ttlMs: 3_600_000 })
+    await using local = await openLocal({ location: 'local' })
+    for (const store of [site.node, local])
+      await (await store.totals(store.kv.view('people/'), 'count', () => ['all', { people: 1 }])).close()
     empty = (await site.open('empty')).address
     await (await openLocal({ location: 'archived', restoreFrom: 'backup', archive: { to: 'archive' } })).close()
     archived = (await verifyBackup('archive')).clusterId

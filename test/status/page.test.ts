@@ -41,6 +41,7 @@ async function renderInBrowser(url: string) {
       groups: await rowsOf('Groups'),
       locks: await rowsOf('Locks'),
       queues: await rowsOf('Queues'),
+      liveTotals: await rowsOf('Totals'),
       totals: await page.locator('dd').allTextContents(),
       replicas: await Promise.all((await page.getByRole('img').all()).map((box) => box.getAttribute('aria-label'))),
       foreign: await page.locator('script, img, iframe').count(),
@@ -70,6 +71,10 @@ describe('the status of a cluster', () => {
     // The queue is in a local store, which no election can make unavailable.
     await using local = await openLocal({ location: join(cluster.directory, 'local') })
     await new Queue(local.kv, hostileQueue).add({})
+    const view = local.kv.view<number>(hostile)
+    await view.put('a', 1)
+    await (await local.totals(view, hostileQueue, (count) => ['all', { count }])).close()
+    await view.put('b', 2)
     const keys = await first.kv.count()
     // Capture a healthy status now, because nodes may time out on each other while the browser starts.
     let status = await first.clusterStatus()
@@ -97,6 +102,7 @@ describe('the status of a cluster', () => {
         [hostile, 'the holder', 'who waits'],
       ])
       expect(usage.queues.map((row) => row.slice(0, 5))).to.deep.equal([[hostileQueue, '1', '0', '0', '0']])
+      expect(usage.liveTotals).to.deep.equal([[hostile, hostileQueue, 'ready', '1', '0', '1 write']])
       expect(usage.totals.join('|')).to.match(new RegExp(`^[\\d.,]+\\|${keys}\\|[\\d.,]+ (Ki)?B\\|none known$`))
       expect(usage.replicas).to.deep.equal(
         cluster.members.flatMap(({ id }) =>

@@ -53,6 +53,7 @@ describe('the scrapes of a cluster in use', () => {
     const queue = new Queue(client.kv, 'a "quoted\\ name"\n1')
     await queue.work(() => {}).close()
     await queue.add({})
+    await client.totals(client.kv.view('orders/'), 'count', () => ['all', { orders: 1 }])
     await failureOf(client.kv.put('k', 'v', { ifVersion: 1 }))
     await client.cluster.backup(new Writable({ write: (_chunk, _encoding, done) => done() }))
     await client.cluster.check()
