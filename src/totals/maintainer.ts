@@ -29,12 +29,12 @@ import { type Change, Ledger, type Step, superseded } from './ledger.js'
 const retriesPerStep = 100
 /**
  * Writes to other keys push the saved cursor out of the history, and a successor would then have to build again. So it is
- * saved when the view's shards have advanced this far. These writes advance the shards too, so many totals share one
- * allowance: otherwise they would keep each other writing in an idle store.
+ * saved when the view's shards have advanced far enough. These writes advance the shards too, so they are rarer if there
+ * are many totals, which would otherwise keep each other writing in an idle store.
  */
-const bookmarkRevisions = 1000
-const bookmarkIntervalMs = 1000
-const totalsPerBookmark = 10
+function bookmarkSpacing(declared: number): { readonly revisions: number; readonly intervalMs: number } {
+  return { revisions: Math.max(100, 30 * declared), intervalMs: Math.max(1000, 100 * declared) }
+}
 
 /** Rejects with RefusedError `TOTALS_MISMATCH` unless the process's function agrees with the stored contributions. */
 export type ConfirmFunction = (record: TotalsRecord, signal: AbortSignal) => Promise<void>
@@ -203,10 +203,10 @@ class Maintainer {
       const { phase, generation, served } = ledger.record
       if (sync === undefined && phase !== 'current') sync = this.#startSync(watch)
       const hasCaughtUp = sync?.isDone === true && events.length < this.#ledger.keysPerStep
-      const spacing = Math.max(1, countDeclared() / totalsPerBookmark)
-      const isCheckDue = runtime.nowMs() >= checkedMs + bookmarkIntervalMs * spacing
+      const spacing = bookmarkSpacing(countDeclared())
+      const isCheckDue = runtime.nowMs() >= checkedMs + spacing.intervalMs
       if (isCheckDue) checkedMs = runtime.nowMs()
-      const isBookmarkDue = isCheckDue && distance(ledger.record.cursor!, watch.cursor) >= bookmarkRevisions * spacing
+      const isBookmarkDue = isCheckDue && distance(ledger.record.cursor!, watch.cursor) >= spacing.revisions
       if (events.length > 0 || hasCaughtUp || isBookmarkDue) {
         const { cursor } = watch
         const fields = hasCaughtUp ? ({ cursor, phase: 'current', served: generation } as const) : { cursor, phase }
@@ -215,7 +215,7 @@ class Maintainer {
         if (hasCaughtUp && served !== null && served !== generation) this.#sweep()
       } else if (!this.#hasNews)
         // A test that moves a manual clock by days must not pay for a timer each second.
-        await this.#waiters.wait(runtime, runtime.isManual ? Number.POSITIVE_INFINITY : bookmarkIntervalMs * spacing)
+        await this.#waiters.wait(runtime, runtime.isManual ? Number.POSITIVE_INFINITY : spacing.intervalMs)
     }
   }
 
