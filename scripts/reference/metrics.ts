@@ -39,7 +39,7 @@ you add up groups.`,
   ],
   corruption: ['Corruption and replica checks', '[Corruption](../corruption.md) explains checks and repairs.'],
   queuesAndBackups: [
-    'Queues and backups',
+    'Queues, totals and backups',
     'These metrics describe the whole cluster. Every node reports the same values, so aggregate them with `max`.',
   ],
 }

@@ -1,5 +1,5 @@
 /** The work of the command `totals`. It is loaded on demand, because it needs the code of views and totals. */
-import { asBuffer, fromLatin1, toLatin1 } from '../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { totalsPrefix } from '../protocol/keys/reserved-keys.js'
 import { describeLag } from '../status/totals.js'
@@ -8,11 +8,10 @@ import type { TotalsStatus } from '../totals/types.js'
 import type { Store } from '../view/store.js'
 import {
   dropTotals,
-  KeyKind,
+  failuresOf,
   listTotals,
   parseTotalsRecord,
   type TotalsRecord,
-  totalsBaseOf,
   totalsRootOf,
 } from '../view/stored-totals.js'
 import { formatKey } from './key-notation.js'
@@ -43,11 +42,8 @@ export async function* list(kv: Store, pattern: ViewPattern, wait: WaitOptions):
 
 async function failureOf(kv: Store, root: string, record: TotalsRecord, wait: WaitOptions): Promise<Listed['failure']> {
   if (record.failures === 0) return null
-  const prefix = fromLatin1(totalsBaseOf(root, record.generation, KeyKind.failure))
-  for await (const value of kv.values({ ...wait, prefix, limit: 1 })) {
-    const [name, reason] = JSON.parse(asBuffer(value).toString()) as [string, string]
+  for await (const { name, reason } of failuresOf(kv, root, record.generation, { ...wait, limit: 1 }))
     return { printedKey: formatKey(Buffer.concat([Buffer.from(record.view), fromLatin1(name)])), reason }
-  }
   return null
 }
 

@@ -9,7 +9,7 @@
  */
 import { runtimeOf } from '../base/runtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { maxLag, statusOfTotals } from '../totals/status.js'
+import { isBuilt, maxLag, stateOfTotals, statusOfTotals } from '../totals/status.js'
 import type { TotalsStatus } from '../totals/types.js'
 import { listTotals, parseTotalsRecord, type TotalsRecord } from '../view/stored-totals.js'
 import { CachedCount } from './cached-count.js'
@@ -61,11 +61,7 @@ async function count(kv: KV, lags: Lags, wait: WaitOptions): Promise<TotalsRepor
   for await (const { entry } of listTotals(kv, '', wait))
     if (entry !== undefined) records.push(parseTotalsRecord(entry)!)
   await lags.measureSome(records.filter(isBuilt), wait)
-  const all = records.map((record): CountedTotals => {
-    const { view, name, values, failures } = record
-    const state = !isBuilt(record) ? 'building' : failures > 0 ? 'stopped' : 'ready'
-    return { view, name, state, values, failedValues: failures, lag: isBuilt(record) ? lags.of(record) : null }
-  })
+  const all = records.map((record) => ({ ...stateOfTotals(record), lag: isBuilt(record) ? lags.of(record) : null }))
   const rankOf = ({ state }: CountedTotals) => stateOrder.indexOf(state)
   // Idle totals fall out of the history too, so they must not displace those that are known to lag.
   const distanceOf = ({ lag }: CountedTotals) => (lag === null ? 0.5 : (lag ?? -1))
@@ -82,8 +78,6 @@ async function count(kv: KV, lags: Lags, wait: WaitOptions): Promise<TotalsRepor
     totalsFailure: null,
   }
 }
-
-const isBuilt = ({ served, generation }: TotalsRecord): boolean => served === generation
 
 class Lags {
   readonly #kv: KV

@@ -12,10 +12,10 @@ import { QuorateError } from '../base/errors.js'
 import { backoff, retry } from '../base/retry.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
 import { decodeParts, typeOfPart } from '../view/key-parts.js'
-import { KeyKind, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
+import { encodeFailure, KeyKind, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
 import { type Contribution, decodeContribution, encodeContribution, slotOf } from './contribution.js'
 import { type Definition, ownRecordOf, randomId, recordKeyOf } from './definition.js'
-import { encodeFailure, tooManySums } from './failures.js'
+import { tooManySums } from './failures.js'
 import { GroupSums } from './group-sums.js'
 
 /** The new contribution of a key, or null if the key is gone. `name` lacks the view's prefix. */

@@ -20,10 +20,10 @@ import { warnOnce } from '../base/warn-once.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
-import { requestKeyOf, sweepTotals, type TotalsRecord } from '../view/stored-totals.js'
+import { type Failure, failuresOf, requestKeyOf, sweepTotals, type TotalsRecord } from '../view/stored-totals.js'
 import { contributionOf, relativeNameOf } from './contribution.js'
 import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, watchOwn } from './definition.js'
-import { type Failure, failuresOf, tryAgain } from './failures.js'
+import { tryAgain } from './failures.js'
 import { type Change, Ledger, type Step, superseded } from './ledger.js'
 
 const retriesPerStep = 100
@@ -132,7 +132,8 @@ class Maintainer {
   async #retryFailures(): Promise<void> {
     const [definition, ledger, signal] = [this.#definition, this.#ledger, this.#signal]
     if (ledger.record.failures === 0) return
-    for await (const chunk of chunksOf(failuresOf(definition, ledger.record.generation, { signal }), retriesPerStep)) {
+    const failures = failuresOf(definition.kv, definition.root, ledger.record.generation, { signal })
+    for await (const chunk of chunksOf(failures, retriesPerStep)) {
       const changeOf = async ({ name }: Failure) => ({ name, contribution: await tryAgain(definition, name, signal) })
       const unsettled = this.#unsettled()
       await ledger.apply({

@@ -14,10 +14,18 @@ import { RefusedError, UnavailableError } from '../base/errors.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
 import { Waiters } from '../base/waiting.js'
 import type { DecodingWatch, KeyValue, ReadPosition, ScanOptions } from '../kv/kv.js'
-import { KeyKind, parseTotalsRecord, requestKeyOf, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
+import {
+  type Failure,
+  failuresOf,
+  KeyKind,
+  parseTotalsRecord,
+  requestKeyOf,
+  type TotalsRecord,
+  totalsBaseOf,
+} from '../view/stored-totals.js'
 import { describeSource } from './contribution.js'
 import { type Definition, isHistoryGone, ownRecordOf, recordKeyOf, subjectOf, watchOwn } from './definition.js'
-import { type Failure, failuresOf, tooManySums, tryAgain } from './failures.js'
+import { tooManySums, tryAgain } from './failures.js'
 import { checkAllValues } from './function-check.js'
 import { type Goal, hasReached, Tracker } from './tracker.js'
 
@@ -201,7 +209,8 @@ export class TotalsReader {
 
   /** Resolves to undefined if the failures have been corrected since the record was read. */
   async #firstFailure({ generation }: TotalsRecord, { signal }: Read): Promise<Failure | undefined> {
-    return (await Array.fromAsync(failuresOf(this.#definition, generation, { limit: 1, signal })))[0]
+    const { kv, root } = this.#definition
+    return (await Array.fromAsync(failuresOf(kv, root, generation, { limit: 1, signal })))[0]
   }
 
   #describeFailure({ failures }: TotalsRecord, { name, reason }: Failure): string {

@@ -1,27 +1,26 @@
 /** Reads the state of totals, and measures their lag. It needs no function and writes nothing, so any process can. */
-import { toLatin1 } from '../base/bytes.js'
 import { runtimeOf } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { describeTotals, listTotals, parseTotalsRecord, type TotalsRecord } from '../view/stored-totals.js'
+import { describeTotals, type TotalsRecord } from '../view/stored-totals.js'
 import { isHistoryGone, watchOwn } from './definition.js'
 import type { TotalsStatus } from './types.js'
 
 /** Counting takes as long as reading the writes, so it ends here. */
 export const maxLag = 10_000
 
-export async function statusOfTotals(kv: KV, record: TotalsRecord, wait: WaitOptions): Promise<TotalsStatus> {
-  const { view, name, values, failures, served, generation } = record
-  const isBuilt = served === generation
-  const state = !isBuilt ? 'building' : failures > 0 ? 'stopped' : 'ready'
-  return { view, name, state, values, failedValues: failures, lag: isBuilt ? await lagOf(kv, record, wait) : null }
+export const isBuilt = ({ served, generation }: TotalsRecord): boolean => served === generation
+
+/** Returns the part of the status that needs no measurement. */
+export function stateOfTotals(record: TotalsRecord): Omit<TotalsStatus, 'lag'> {
+  const { view, name, values, failures } = record
+  const state = !isBuilt(record) ? 'building' : failures > 0 ? 'stopped' : 'ready'
+  return { view, name, state, values, failedValues: failures }
 }
 
-/** Yields the state of the totals of the views whose prefixes start with `prefix`. */
-export async function* listTotalsStatus(kv: KV, prefix: string, wait: WaitOptions): AsyncGenerator<TotalsStatus> {
-  for await (const { entry } of listTotals(kv, toLatin1(Buffer.from(prefix)), wait))
-    if (entry !== undefined) yield await statusOfTotals(kv, parseTotalsRecord(entry)!, wait)
+export async function statusOfTotals(kv: KV, record: TotalsRecord, wait: WaitOptions): Promise<TotalsStatus> {
+  return { ...stateOfTotals(record), lag: isBuilt(record) ? await lagOf(kv, record, wait) : null }
 }
 
 async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: WaitOptions): Promise<number | null> {

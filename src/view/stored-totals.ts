@@ -85,6 +85,28 @@ export function parseTotalsRecord(entry: Pick<KeyValue, 'key' | 'value'> | undef
   )
 }
 
+/** A value for which the function has failed. Each has a key of its own, so that it can be found quickly. */
+export interface Failure {
+  /** The key of the view, without its prefix. */
+  readonly name: string
+  readonly reason: string
+}
+
+export const encodeFailure = ({ name, reason }: Failure): string => JSON.stringify([name, reason])
+
+export async function* failuresOf(
+  kv: KV,
+  root: string,
+  generation: string,
+  options: WaitOptions & { readonly limit?: number },
+): AsyncGenerator<Failure, void, void> {
+  const prefix = fromLatin1(totalsBaseOf(root, generation, KeyKind.failure))
+  for await (const value of kv.values({ ...options, prefix })) {
+    const [name, reason] = JSON.parse(asBuffer(value).toString()) as [string, string]
+    yield { name, reason }
+  }
+}
+
 async function firstEntry(kv: KV, gte: string, prefix: string, wait: WaitOptions): Promise<KeyValue | undefined> {
   const [entry] = await Array.fromAsync(
     kv.scan({ ...wait, prefix: fromLatin1(prefix), gte: fromLatin1(gte), limit: 1 }),

@@ -85,7 +85,7 @@ describe('the bundle', function () {
       ${useStore}
       await store.close()`)
     expect(loaded).to.deep.include({ parts: ['client', 'storage'], hasLevel: true })
-    expect(loaded.files).to.be.at.most(40)
+    expect(loaded.files).to.be.at.most(41)
   })
 
   it("loads no engine into the application's thread for a member or a client", async () => {

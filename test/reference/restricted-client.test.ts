@@ -25,6 +25,8 @@ const allowed: readonly Case[] = [
   ['locks --key-prefix shop/locks/', /^held\n/],
   ['indexes shop/', /^shop\/items\/ {2}name /],
   ['indexes shop/items/ --drop name', /dropped\n$/],
+  ['totals shop/', /^shop\/items\/ {2}count {2}ready/],
+  ['totals shop/items/ --drop count', /dropped\n$/],
   ['queues', /^mails: .* 1 failed/, 'queues/'],
   ['queues mails', /^mails: .* 1 failed/, 'queues/mails/'],
   ['queue mails', /^first\tfailed\t/, 'queues/mails/'],
@@ -49,6 +51,8 @@ const refused: readonly Case[] = [
     'locks',
     'indexes',
     'indexes people/ --drop name',
+    'totals',
+    'totals people/ --drop count',
     'queues',
     'jobs',
     'queue mails',
@@ -81,6 +85,7 @@ describe('a client that is restricted to a prefix', () => {
     await locks.acquire('held')
     await site.node.kv.put('shop/doomed', '')
     await site.node.kv.view('shop/items/').withIndex('name', String).buildIndexes()
+    await (await site.node.totals(site.node.kv.view('shop/items/'), 'count', () => ['all', { items: 1 }])).close()
     await writeFile('mixed.csv', 'id,amount\nshop/new,1\nzoo/new,2\n')
   })
   after(() => locks.close().finally(() => site.close()))
