@@ -1,0 +1,96 @@
+/** Tests totals in clients that may only read, or only use a prefix, over real sockets. */
+import { expect } from 'chai'
+import type { Node } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { TestCluster } from '../support/cluster.js'
+import { declare, expectCounted, failureOf, fill, ordersOf, outcomeOf, spendingOf } from './support.js'
+
+const secretOf = (name: string) => name.padEnd(32, '.')
+const clients = [
+  { secret: secretOf('reader'), readOnly: true },
+  { secret: secretOf('tenant'), prefix: 'tenant/' },
+]
+
+describe('the totals of a restricted client', () => {
+  let cluster: TestCluster
+  let [member, reader, tenant, withoutLocks] = [] as unknown as [Node, Node, Node, Node]
+
+  before(async () => {
+    cluster = await TestCluster.open(1, { transport: (listen) => tcp({ listen, secret: secretOf('nodes'), clients }) })
+    const connect = (name: string, locks = {}) =>
+      cluster.openClient({ transport: tcp({ secret: secretOf(name) }), locks })
+    member = cluster.nodes.get('n1')!
+    reader = await connect('reader')
+    tenant = await connect('tenant', { prefix: 'tenant/locks/' })
+    withoutLocks = await connect('tenant')
+  })
+
+  after(async () => {
+    await Promise.all([reader, tenant, withoutLocks].map((client) => client.close()))
+    await cluster.close()
+  })
+
+  it('are built, maintained and destroyed within its prefix', async () => {
+    const orders = ordersOf(tenant, 'tenant/own/')
+    await fill(orders, 10)
+    await using spending = await declare(tenant, orders.prefix)
+    await fill(orders, 20, 2)
+    await expectCounted(spending, orders)
+    expect(await spending.status()).to.include({ state: 'ready', values: 20, lag: 0 })
+    await orders.destroy()
+    expect(await member.kv.count({ prefix: `quorate/totals/${orders.prefix}` })).to.equal(0)
+  })
+
+  it('stay right beside a maintainer that has another prefix for its locks', async () => {
+    const orders = ordersOf(member, 'tenant/shared/')
+    await using first = await declare(member, orders.prefix)
+    await using second = await declare(tenant, orders.prefix)
+    for (let cents = 1; cents <= 10; cents++) {
+      await fill(orders, 20, cents)
+      await Promise.all([first, second].map((spending) => expectCounted(spending, orders)))
+    }
+  })
+
+  it('can be neither read nor dropped outside its prefix', async () => {
+    await using _ = await declare(member, 'others/')
+    const calls = [
+      declare(tenant, 'others/'),
+      ordersOf(tenant, 'others/').dropTotals('spending'),
+      tenant.kv.count({ prefix: 'quorate/totals/' }),
+    ]
+    expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(calls.map(() => 'NOT_ALLOWED'))
+  })
+
+  it('name the cause if it may not take part in the election', async () => {
+    const orders = ordersOf(withoutLocks, 'tenant/unelected/')
+    const { message } = await failureOf(withoutLocks.totals(orders, 'spending', spendingOf, { timeoutMs: 1000 }))
+    expect(message).to.match(/no permission/)
+  })
+
+  it('are read, but not created, maintained or dropped, if it may only read', async () => {
+    const orders = ordersOf(member)
+    expect(await outcomeOf(declare(reader))).to.equal('NOT_ALLOWED')
+    const maintained = await declare(member)
+    await using spending = await declare(reader)
+    await fill(orders, 10)
+    await expectCounted(spending, orders)
+    await using reworded = await reader.totals(ordersOf(reader), 'spending', (order) => spendingOf(order))
+    await expectCounted(reworded, orders)
+    expect(await outcomeOf(ordersOf(reader).dropTotals('spending'))).to.equal('NOT_ALLOWED')
+    await maintained.close()
+    await orders.put('unseen', { customer: 'ada', cents: 1 })
+    expect(await outcomeOf(spending.get('ada', { timeoutMs: 200 }))).to.equal('TIMEOUT')
+    expect(await spending.get('ada', { consistency: 'stale' })).to.equal(undefined)
+    expect(await spending.status()).to.include({ lag: 1 })
+  })
+
+  it('are read by one that may only read, after other keys have filled the history', async () => {
+    const orders = ordersOf(member, '{busy}/orders/')
+    await using _ = await declare(member, orders.prefix)
+    await fill(orders, 10)
+    const value = Buffer.alloc(1e6)
+    for (let round = 0; round < 30; round++) await member.kv.put('{busy}/other', value)
+    await using spending = await declare(reader, orders.prefix)
+    expect(await spending.get('customer 1', { timeoutMs: 10_000 })).to.deep.equal({ orders: 2, cents: 7 })
+  })
+})
