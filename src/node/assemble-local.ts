@@ -151,7 +151,7 @@ export function assembleLocal(
     ),
   })
   const locks = createNodeLocks(kv, { ...options.locks, runtime })
-  const totals = new StoreTotals(kv, options.locks)
+  const totals = new StoreTotals(kv)
   const { location: owner, ...tasks } = taskSettings(
     { ...options, jobStorage: forOwnJobs(options.jobStorage) },
     engine.location,

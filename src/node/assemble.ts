@@ -44,7 +44,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const { location, ...tasks } = base.tasks
   identifyStore(client, nodeId, runtime, options.logger)
   const locks = createNodeLocks(client, { ...options.locks, runtime })
-  const totals = new StoreTotals(client, options.locks)
+  const totals = new StoreTotals(client)
   closers.unshift(
     () => closeLocks(locks, client),
     () => totals.close(),

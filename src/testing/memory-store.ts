@@ -96,7 +96,7 @@ export class MemoryStore {
     setRuntimeOf(this.#model, clock)
     this.kv = this.#model
     this.locks = createLocks(this.kv, locks)
-    this.#totals = new StoreTotals(this.kv, locks)
+    this.#totals = new StoreTotals(this.kv)
     this.#jobs = new MemoryJobs(this.kv, { jobs, workers }, jobHandlers)
   }
 

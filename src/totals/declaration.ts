@@ -6,6 +6,7 @@
  * with that error.
  */
 import { inBackground } from '../base/background.js'
+import { fromLatin1 } from '../base/bytes.js'
 import { detached } from '../base/detached.js'
 import { ClosedError, messageOf, QuorateError, UnavailableError } from '../base/errors.js'
 import { checkTimeout } from '../base/options/options.js'
@@ -16,6 +17,7 @@ import { overdue, pause, waitAtMost } from '../base/waiting.js'
 import { warnOnce } from '../base/warn-once.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Locks } from '../lock/index.js'
+import { totalsPrefix } from '../protocol/keys/reserved-keys.js'
 import type { TotalsRecord } from '../view/stored-totals.js'
 import { type Definition, subjectOf } from './definition.js'
 import { maintain } from './maintainer.js'
@@ -123,8 +125,9 @@ export class Declaration {
   }
 
   async #serveTerm(campaign: AbortSignal): Promise<void> {
-    const { format, name } = this.definition
-    const lock = await this.#locks.acquire(`totals ${JSON.stringify([format.prefix, name])}`, { signal: campaign })
+    // The lock's keys then start with the root, so every client that may write the totals can take part.
+    const name = fromLatin1(this.definition.root).toString().slice(totalsPrefix.length)
+    const lock = await this.#locks.acquire(name, { signal: campaign })
     const { signal, release } = linkSignals([campaign, lock.signal])
     try {
       await maintain(this.definition, (record, own) => this.reader.confirm(record, own), signal)

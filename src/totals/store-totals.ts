@@ -16,8 +16,8 @@ import { checkArgument, checkOptions } from '../base/options/options.js'
 import { runtimeOf } from '../base/runtime.js'
 import { closingSignals, sharedController, whenAborted } from '../base/signals.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { createLocks, type Locks, type LocksOptions } from '../lock/index.js'
-import { ownPrefix } from '../protocol/keys/reserved-keys.js'
+import { createLocks, type Locks } from '../lock/index.js'
+import { ownPrefix, totalsPrefix } from '../protocol/keys/reserved-keys.js'
 import { hasEmptyTag } from '../protocol/keys/sharding.js'
 import { declarationOf } from '../view/declaration.js'
 import { KeyKind, parseTotalsRecord, type TotalsRecord, totalsBaseOf, totalsRootOf } from '../view/stored-totals.js'
@@ -30,17 +30,14 @@ import type { Totals } from './types.js'
 
 export class StoreTotals {
   readonly #kv: KV
-  readonly #lockOptions: LocksOptions
   readonly #closed = sharedController()
   /** The declarations by root. The last one that is confirmed is the candidate. */
   readonly #declarations = new Map<string, Declaration[]>()
   readonly #confirmed = new WeakSet<Declaration>()
   #locks: Locks | undefined
 
-  /** The elections use the store's prefix for locks, which a restricted client needs. */
-  constructor(kv: KV, { prefix, label }: LocksOptions = {}) {
+  constructor(kv: KV) {
     this.#kv = kv
-    this.#lockOptions = { ...(prefix !== undefined && { prefix }), label, ttlMs: electionTtlMs }
     const closing = closingSignals.get(kv)
     if (closing !== undefined) whenAborted(closing, () => this.#closed.abort(closing.reason))
   }
@@ -114,7 +111,7 @@ export class StoreTotals {
     const all = getOrCreate(this.#declarations, root, () => [])
     const existing = all.find((each) => each.definition.id === id && each.definition.digest === digest)
     if (existing !== undefined) return existing
-    this.#locks ??= createLocks(this.#kv, this.#lockOptions)
+    this.#locks ??= createLocks(this.#kv, { prefix: totalsPrefix, ttlMs: electionTtlMs })
     const declaration = new Declaration(definition, record, this.#locks)
     all.push(declaration)
     const leave = whenAborted(this.#closed.signal, () => declaration.end(this.#closed.signal.reason))
