@@ -27,8 +27,19 @@ const numberOf = (entry?: { value: Uint8Array }) => Number(Buffer.from(entry?.va
 const pick = () => Math.floor(Math.random() * 100_000)
 const value = Buffer.alloc(100)
 
-function callsOf({ kv, locks }: Node, timeoutMs: number) {
+/** The calls of a cell that write a key and a counter, and the runs of their functions, including the warm-up. */
+export interface RunCounts {
+  calls: number
+  runs: number
+}
+
+function callsOf({ kv, locks }: Node, timeoutMs: number, counts: RunCounts = { calls: 0, runs: 0 }) {
   const options = { timeoutMs }
+  const countWith = (add: 'increment' | 'sum') => {
+    const key = `own/${pick()}`
+    counts.calls++
+    return kv.transaction((tx) => [counts.runs++, tx.put(key, value), tx[add]('counter', 1)], options)
+  }
   return {
     put: () => kv.put(`key/${pick()}`, value, options),
     lock: async () => (await locks.acquire(`lock/${pick()}`, options)).release(),
@@ -41,6 +52,8 @@ function callsOf({ kv, locks }: Node, timeoutMs: number) {
     'hot transaction': () =>
       kv.transaction(async (tx) => tx.put('hot', `${numberOf(await tx.get('hot')) + 1}`), options),
     'hot update': () => kv.update('hot', (entry) => `${numberOf(entry) + 1}`, options),
+    'hot increment': () => countWith('increment'),
+    'hot sum': () => countWith('sum'),
     transfer: (from = `account/${pick()}`, to = `account/${pick()}`) =>
       kv.transaction((tx) => Promise.all([tx.increment(from, -1), tx.increment(to, 1)]), options),
     'count, then insert': (prefix = `orders/${pick()}/`) =>
@@ -50,7 +63,10 @@ function callsOf({ kv, locks }: Node, timeoutMs: number) {
 
 export function contentionHandlers(node: Node) {
   return {
-    'closed-loop': (cell: CellTimes & { name: CallName }) => measureCalls(callsOf(node, 60_000)[cell.name], cell),
+    'closed-loop': async (cell: CellTimes & { name: CallName }) => {
+      const counts = { calls: 0, runs: 0 }
+      return { ...(await measureCalls(callsOf(node, 60_000, counts)[cell.name], cell)), ...counts }
+    },
     'open-loop': (loop: OpenLoop) => runOpenLoop(callsOf(node, loop.timeoutMs)[loop.name], loop),
   }
 }

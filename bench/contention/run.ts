@@ -5,8 +5,9 @@ import type { CellResult } from '../load.js'
 import type { BenchOptions } from '../options.js'
 import { median } from '../report.js'
 import { quorateSystem } from '../systems.js'
-import type { CallName, OpenLoopResult } from './client.js'
+import type { CallName, OpenLoopResult, RunCounts } from './client.js'
 
+type Cell = CellResult & RunCounts
 type Progress = (line: string) => void
 
 const rate = (rates: readonly number[]) => `${Math.round(median(rates))}`
@@ -14,20 +15,23 @@ const rate = (rates: readonly number[]) => `${Math.round(median(rates))}`
 export async function measureContention(workspace: Workspace, options: BenchOptions, progress: Progress) {
   const system = await quorateSystem(workspace, options.groups)
   const client = (await system.start())[0]!.process
-  const rows = [['call', 'processes', 'calls/s of each', 'p99 ms', 'longest ms']]
-  for (const name of ['transfer', 'count, then insert', 'hot transaction', 'hot update'] satisfies CallName[]) {
+  const rows = [['call', 'processes', 'calls/s of each', 'p99 ms', 'longest ms', 'runs per call']]
+  const hotNames = ['hot transaction', 'hot update', 'hot increment', 'hot sum'] as const
+  for (const name of ['transfer', 'count, then insert', ...hotNames] satisfies CallName[]) {
     for (const processes of name.startsWith('hot') ? [[client], system.members()] : [[client]]) {
       progress(`${name} in ${processes.length} processes`)
-      const rounds: CellResult[][] = []
+      const rounds: Cell[][] = []
       for (let round = 0; round < options.rounds; round++) {
         const warmUpMs = 1000 * (round === 0 ? options.settleSeconds : options.warmUpSeconds)
         const cell = { name, callers: 64, warmUpMs, durationMs: options.seconds * 1000 }
-        rounds.push(await Promise.all(processes.map((each) => each.call<CellResult>('closed-loop', cell))))
+        rounds.push(await Promise.all(processes.map((each) => each.call<Cell>('closed-loop', cell))))
       }
       const rates = processes.map((_, at) => rate(rounds.map((cells) => cells[at]!.opsPerSecond)))
       const cells = rounds.flat()
       const times = [median(cells.map(({ p99Ms }) => p99Ms)), Math.max(...cells.map(({ maxMs }) => maxMs))]
-      rows.push([name, `${processes.length}`, rates.join(', '), ...times.map((ms) => ms.toFixed(0))])
+      const total = (count: keyof RunCounts) => cells.reduce((sum, cell) => sum + cell[count], 0)
+      const runs = total('calls') === 0 ? '' : (total('runs') / total('calls')).toFixed(2)
+      rows.push([name, `${processes.length}`, rates.join(', '), ...times.map((ms) => ms.toFixed(0)), runs])
     }
   }
   await system.stop()

@@ -4,7 +4,8 @@
  * Invariants:
  * 1. The last write of a program stores a value that no other attempt stores, which identifies its commit in the log.
  * 2. Lists only grow, and only transfers write accounts, whose balances therefore sum to 0.
- * 3. The keys of lists and accounts sort before the workload's, so its scans never see them.
+ * 3. The keys of lists, accounts and counters sort before the workload's, so its scans never see them.
+ * 4. Only sums write counters.
  */
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { keyName, keyNumbers } from './keys.js'
@@ -12,6 +13,7 @@ import type { PlannedFault, PlannedOperation } from './planned-events.js'
 
 export const listPrefix = 'a-list/'
 export const accountPrefix = 'a-bank/'
+export const counterPrefix = 'a-counter/'
 
 export type ProgramStep =
   | { readonly kind: 'get'; readonly keys: readonly string[] }
@@ -23,14 +25,16 @@ export type ProgramStep =
       readonly pageEntries: number
     }
   | { readonly kind: 'put' | 'delete' | 'increment' | 'append'; readonly key: string }
+  | { readonly kind: 'sum'; readonly key: string; readonly amount: number }
   /** A null amount empties `from`. An empty account is deleted, so that keys come and go. */
   | { readonly kind: 'transfer'; readonly from: string; readonly to: string; readonly amount: number | null }
 
 /**
  * `plain-list` reads or appends to one list with `get` or `update`, outside any transaction. `audit` reads all
- * accounts, and `balance` reads one. `mixed` uses the keys of the plain workload.
+ * accounts, and `balance` reads one. `mixed` uses the keys of the plain workload. `counters` adds to counters, and
+ * sometimes reads them.
  */
-export type ProgramKind = 'lists' | 'plain-list' | 'transfer' | 'audit' | 'balance' | 'mixed'
+export type ProgramKind = 'lists' | 'plain-list' | 'transfer' | 'audit' | 'balance' | 'mixed' | 'counters'
 
 export interface PlannedTransaction {
   readonly atUs: number
@@ -92,7 +96,7 @@ export function randomTransactions(shape: TransactionShape): PlannedTransaction[
     ['transfer', 'transfer', 'audit', 'balance'],
     ['mixed', 'mixed', 'mixed'],
   ] as const
-  return generateTransactions(shape, {
+  const mix: TransactionMix = {
     count: random.pick([0, 0, 30, 80, 150]),
     kinds: random.shuffle(families).slice(random.integer(0, 2)).flat(),
     keys: random.pick([2, 4, 8]),
@@ -102,12 +106,20 @@ export function randomTransactions(shape: TransactionShape): PlannedTransaction[
     faultShare: random.pick([0, 0.05, 0.15]),
     impatientShare: random.pick([0, 0.1, 0.3]),
     burst: random.pick([1, 1, 6, 30]),
-  })
+  }
+  const counters: TransactionMix = { ...mix, count: random.pick([0, mix.count / 2]), kinds: ['counters'] }
+  return [...generateTransactions(shape, mix), ...generateTransactions(shape, counters, 'node counters')].sort(byTime)
 }
 
-export function generateTransactions(shape: TransactionShape, mix: TransactionMix): PlannedTransaction[] {
+const byTime = (one: PlannedTransaction, other: PlannedTransaction) => one.atUs - other.atUs
+
+export function generateTransactions(
+  shape: TransactionShape,
+  mix: TransactionMix,
+  stream = 'node transactions',
+): PlannedTransaction[] {
   const { seed, clients, faultyUs, electionTimeoutUs } = shape
-  const random = new SeededRandom(seed, 'node transactions')
+  const random = new SeededRandom(seed, stream)
   const electionTimeoutMs = electionTimeoutUs / 1000
   const generateFault = (): PlannedTransaction['fault'] => {
     const kind = random.pick(['crash-at-operation', 'kill', 'kill', 'pause', 'isolate'] as const)
@@ -146,7 +158,7 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
       abortAfterMs: impatience === 'abort' ? patienceMs : null,
       fault: random.chance(mix.faultShare) ? generateFault() : null,
     }
-  }).sort((one, other) => one.atUs - other.atUs)
+  }).sort(byTime)
 }
 
 function generateProgram(
@@ -184,6 +196,14 @@ function generateProgram(
     case 'audit':
       if (random.chance(mix.scanShare)) return [range(accountPrefix)]
       return random.chance(0.5) ? [get(...accounts)] : accounts.map((key) => get(key))
+    case 'counters': {
+      const counters = keysWith(counterPrefix)
+      const steps = some(() => {
+        const key = random.pick(counters)
+        return random.chance(0.15) ? get(key) : { kind: 'sum', key, amount: random.integer(-9, 9) }
+      })
+      return [...withScan(steps, range(counterPrefix)), { kind: 'put', key: `a-receipt/${random.integer(0, 99)}` }]
+    }
     case 'mixed': {
       const names = keyNumbers(plainKeys).map(keyName)
       const key = () => (random.chance(0.6) ? names[random.integer(0, plainKeys - 1)]! : random.pick(names))

@@ -102,7 +102,7 @@ export type ConditionCode = 'CONDITION_FAILED' | 'FENCED' | 'NOT_A_NUMBER' | 'NU
  * A condition of the write did not hold, and nothing was changed. Codes:
  * - `CONDITION_FAILED`: `ifVersion` or `ifRevision` did not match.
  * - `FENCED`: the fence did not match. `actualVersion` and `actualRevision` then describe the fence's key.
- * - `NOT_A_NUMBER` and `NUMBER_OUT_OF_RANGE`: `increment` could not be applied to the stored value.
+ * - `NOT_A_NUMBER` and `NUMBER_OUT_OF_RANGE`: `increment` or `sum` could not be applied to the stored value.
  */
 export class ConditionFailedError extends QuorateError {
   /** Identifies the condition that failed. */

@@ -89,6 +89,19 @@ export interface Transaction {
    */
   increment(key: KeyLike, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }>
   /**
+   * Adds `by` to a counter when the transaction commits, without reading it, so transactions that share the counter do
+   * not conflict. The format, the amounts and the expiry are those of `kv.increment`: an absent key counts as 0, and
+   * `options` apply only if the key is created. If the function also reads the key, or scans or counts a range that has
+   * it, the sum conflicts as `increment` does.
+   *
+   * The transaction rejects with ConditionFailedError `NOT_A_NUMBER` or `NUMBER_OUT_OF_RANGE`, and writes nothing, if
+   * the stored value is not an integer, or the result does not fit in 64 bits.
+   *
+   * @example
+   * tx.sum('revenue', 4200)
+   */
+  sum(key: KeyLike, by: number | bigint, options?: LifetimeOptions): void
+  /**
    * Returns a view that reads and writes through this transaction.
    *
    * @example

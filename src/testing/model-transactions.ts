@@ -10,7 +10,8 @@ import { pause } from '../base/waiting.js'
 import type { LeaseHandle } from '../kv/calls/lease-handle.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { type Turn, Turns } from '../kv/order/turns.js'
-import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../kv/transactions/backend.js'
+import type { AttemptFootprint, Committed, Conflict, Coordinator, Remaining } from '../kv/transactions/backend.js'
+import { withResult } from '../kv/transactions/buffered-writes.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
 import { StepKind } from '../protocol/entries/transaction.js'
 import { contains, type KeyWrite, keepExpiry, type TextRange } from '../protocol/keys/footprint.js'
@@ -60,6 +61,7 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
   let turn: Turn | undefined
   return {
     start: () => null,
+    acceptsSums: () => true,
     read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
     scan: (range, onPage) => {
       onPage(now())
@@ -101,7 +103,15 @@ function findConflict(store: ModelStore, { reads, ranges }: AttemptFootprint): C
   return null
 }
 
-function write({ store, resolveExpiry }: ModelTransactionOptions, { writes }: AttemptFootprint): { revision: number } {
+function write({ store, resolveExpiry }: ModelTransactionOptions, footprint: AttemptFootprint): Conflict | Committed {
+  const writes: KeyWrite[] = []
+  for (const each of footprint.writes) {
+    try {
+      writes.push(withResult(each, store.read(fromLatin1(each.name))))
+    } catch {
+      return { name: each.name, isSumRefused: true }
+    }
+  }
   const expiries = writes
     .filter(({ value }) => value !== null)
     .map(({ name, expiry }) => (expiry === keepExpiry ? store.lifetimeOf(fromLatin1(name)) : resolveExpiry(expiry)))

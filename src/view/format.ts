@@ -140,10 +140,10 @@ export class ViewFormat<Value, Key> {
     )
   }
 
-  /** Throws InvalidArgumentError if the text that `increment` writes would bypass a schema, or be misread. */
-  checkIncrement(): void {
+  /** Throws InvalidArgumentError if the text that the call writes would bypass a schema, or be misread. */
+  checkCounter(call: 'increment' | 'sum'): void {
     if (this.values === msgpack || this.values instanceof SchemaCodec)
-      throw new InvalidArgumentError("A view with a schema or the codec 'msgpack' cannot `increment`: use `update`")
+      throw new InvalidArgumentError(`A view with a schema or the codec 'msgpack' cannot \`${call}\`: use \`update\``)
   }
 
   encode(value: unknown): Uint8Array {

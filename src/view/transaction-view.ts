@@ -5,6 +5,7 @@
  */
 
 import { toBytes, toLatin1 } from '../base/bytes.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import { checkOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv/kv.js'
@@ -97,10 +98,19 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
 
   increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }> {
     const run = async () => {
-      this.#format.checkIncrement()
+      this.#format.checkCounter('increment')
       return this.#attempt.increment(this.#keyToWrite(key), by, options)
     }
     return this.include(run())
+  }
+
+  sum(key: Key, by: number | bigint, options?: LifetimeOptions): void {
+    this.#format.checkCounter('sum')
+    if (this.#set !== undefined)
+      throw new InvalidArgumentError(
+        'A view with an index cannot `sum`, because the index needs the value: use `increment`',
+      )
+    this.#attempt.sum(this.#format.keyOf(key), by, options)
   }
 
   include<Result>(work: Promise<Result>): Promise<Result> {

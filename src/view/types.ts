@@ -294,6 +294,8 @@ export interface TransactionView<Value, Key = string, Indexes = unknown, Input =
   delete(key: Key): void
   /** Like `tx.increment`, for a view whose values are integers. */
   increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }>
+  /** Like `tx.sum`, for a view whose values are integers. A view with an index throws InvalidArgumentError. */
+  sum(key: Key, by: number | bigint, options?: LifetimeOptions): void
   /** @internal Makes the commit wait for `work`, and fail if it fails. */
   include<Result>(work: Promise<Result>): Promise<Result>
   /** @internal Reads a key without decoding it. Included work may call it after the function has returned. */

@@ -564,7 +564,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     by?: number | bigint,
     options?: PutOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    this.#format.checkIncrement()
+    this.#format.checkCounter('increment')
     return this.#writes.increment(this.#format.keyOf(key), by, options)
   }
 

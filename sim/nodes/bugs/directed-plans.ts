@@ -468,6 +468,14 @@ const directions = {
     disk: slowDisk,
     adapt: (plan) => withCountedTag(plan, ['key-0', 'key-1']),
   },
+  /** Sums meet each other's locks, readers of their counters, duplicates, moves, backups and dying clients. */
+  counters: {
+    ...acrossGroups,
+    moves: 2,
+    backups: 1,
+    transactions: { count: 100, kinds: ['counters'], keys: 3, burst: 5, scanShare: 0.05, faultShare: 0.05 },
+    network: { repeatRate: 0.2 },
+  },
   /** Clients die or stall while they commit. */
   abandonedCommits: {
     ...acrossGroups,

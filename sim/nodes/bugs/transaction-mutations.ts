@@ -93,6 +93,50 @@ const inSnapshots = (lose: Loss) => (seams: Seams) =>
 
 export const transactionMutations: readonly NodeMutation[] = [
   {
+    name: 'second-sum-dropped',
+    violates: ['X12'],
+    plan: 'counters',
+    description: 'Only the first sum of a key in a transaction counts',
+    inject: (seams) => {
+      seams.replace(BufferedTransaction, 'sum', (sum) => {
+        return function (key, by, options) {
+          if (this.written(String(key)) === undefined) sum.call(this, key, by, options)
+        }
+      })
+    },
+  },
+  {
+    name: 'sum-ignores-lock',
+    violates: ['X11'],
+    plan: 'counters',
+    description: 'A commit adds to a counter whose prepared put will then overwrite the result',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(KeyLocks, 'find', (find) => {
+        return function (shards, access, ownId) {
+          const parts = applying.step?.action === StepAction.commit ? applying.step.parts : []
+          const sums = parts.flatMap(({ footprint }) => footprint.writes.filter(({ isSum }) => isSum))
+          const writes = access.writes.filter(({ name }) => !sums.some((sum) => sum.name === name))
+          return find.call(this, shards, { ...access, writes }, ownId)
+        }
+      })
+    },
+  },
+  {
+    name: 'prepared-sum-overwrites',
+    violates: ['K5'],
+    plan: 'counters',
+    description: 'A prepared sum stores its amount instead of its result',
+    inject: (seams) => {
+      seams.replace(Transactions, 'prepare', (prepare) => {
+        return function (shard, step) {
+          const writes = step.footprint.writes.map((write) => ({ ...write, isSum: false }))
+          return prepare.call(this, shard, { ...step, footprint: { ...step.footprint, writes } })
+        }
+      })
+    },
+  },
+  {
     name: 'inquiry-keeps-generation',
     violates: ['X11'],
     plan: 'abandonedCommits',

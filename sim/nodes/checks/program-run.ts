@@ -24,6 +24,7 @@ interface Observation {
   /** Returns the correct result for a state that includes the run's own earlier writes. */
   readonly expected: (state: StoreState) => unknown
   readonly ownWrites: ReadonlyMap<string, string | null>
+  readonly ownSums: ReadonlyMap<string, number>
 }
 
 export const textOf = (entry: KeyValue | undefined): string | undefined => entry && toLatin1(entry.value)
@@ -33,6 +34,8 @@ export const parseBalance = (value: string | undefined): number => parseList(val
 
 export class ProgramRun {
   readonly writes = new Map<string, string | null>()
+  /** The amounts that the run adds to counters, which are not among its `writes`. */
+  readonly sums = new Map<string, number>()
   /** The latest value that was read of each key that exists. */
   readonly found = new Map<string, string>()
   /** The stored entries that `get` has returned. */
@@ -47,9 +50,10 @@ export class ProgramRun {
 
   /** Describes the first result that differs from the given state of the store. Returns null if there is none. */
   differenceFrom(stored: StoreState): string | null {
-    for (const { what, result, expected, ownWrites } of this.#observations) {
+    for (const { what, result, expected, ownWrites, ownSums } of this.#observations) {
       const state = new Map(stored)
       for (const [key, value] of ownWrites) value === null ? state.delete(key) : state.set(key, value)
+      for (const [key, amount] of ownSums) state.set(key, `${Number(state.get(key) ?? 0) + amount}`)
       const [actual, correct] = [result, expected(state)].map((each) => JSON.stringify(each))
       if (actual !== correct) return `${what} returned ${actual} instead of ${correct}`
     }
@@ -57,7 +61,7 @@ export class ProgramRun {
   }
 
   observe(what: string, result: unknown, expected: Observation['expected']): void {
-    this.#observations.push({ what, result, expected, ownWrites: new Map(this.writes) })
+    this.#observations.push({ what, result, expected, ownWrites: new Map(this.writes), ownSums: new Map(this.sums) })
   }
 
   async execute(tx: Transaction, step: ProgramStep, lifetime: LifetimeOptions): Promise<void> {
@@ -76,6 +80,9 @@ export class ProgramRun {
         this.observe(`increment ${step.key}`, sum, (state) => `${Number(state.get(step.key) ?? 0) + 1}`)
         return void this.writes.set(step.key, sum)
       }
+      case 'sum':
+        tx.sum(step.key, step.amount)
+        return void this.sums.set(step.key, (this.sums.get(step.key) ?? 0) + step.amount)
       case 'append': {
         const [value] = await this.#get(tx, [step.key])
         return this.#write(tx, step.key, this.appended(step.key, value))

@@ -4,10 +4,11 @@
  *
  * Invariants:
  * 1. Every state of a shard is kept with its log index, so that a backup can be compared with it later.
- * 2. The limits on the number of parts and records are not modelled, because no plan reaches them.
+ * 2. The limits on the number of parts and records are not modelled, because no plan reaches them. Nor
+ *    does any plan have a sum that is refused.
  */
 import { createHash } from 'node:crypto'
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { CommandStatus } from '../../../src/protocol/entries/command.js'
 import {
   type CommitStep,
@@ -17,7 +18,13 @@ import {
   StepMark,
   StepOutcome,
 } from '../../../src/protocol/entries/commit-step.js'
-import type { Access, Footprint, KeyRead, KeyWrite } from '../../../src/protocol/keys/footprint.js'
+import {
+  type Access,
+  type Footprint,
+  type KeyRead,
+  type KeyWrite,
+  keepExpiry,
+} from '../../../src/protocol/keys/footprint.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownResponse } from './effects.js'
 import type { ReferenceGuards } from './reference-guards.js'
@@ -119,9 +126,14 @@ export class ReferenceSteps {
     const { generation, commits } = this.at(shard)
     switch (step.action) {
       case StepAction.prepare:
-        return this.#prepare(index, shard, step)
-      case StepAction.commit:
-        return this.#commit(index, shard, step)
+        return this.#prepare(index, shard, { ...step, footprint: this.#withPuts(step.footprint, 'sum-in-prepare') })
+      case StepAction.commit: {
+        const parts = step.parts.map((part) => ({
+          ...part,
+          footprint: this.#withPuts(part.footprint, 'sum-in-commit'),
+        }))
+        return this.#commit(index, shard, { ...step, parts })
+      }
       case StepAction.resolve:
         return applied(StepOutcome.done, 0, this.#resolve(index, shard, step.id, step.isCommitted))
       case StepAction.inquire:
@@ -134,6 +146,19 @@ export class ReferenceSteps {
       default:
         return step satisfies never
     }
+  }
+
+  /** Replaces each sum with a put of what the key would then hold. */
+  #withPuts(footprint: Footprint, situation: string): Footprint {
+    const writes = footprint.writes.map(({ isSum, ...write }): KeyWrite => {
+      if (!isSum) return write
+      this.#host.reach(situation)
+      const stored = this.#host.read(write.name)
+      if (stored === undefined) return write
+      const value = fromLatin1(`${BigInt(stored.value) + BigInt(toLatin1(write.value!))}`)
+      return { ...write, value, expiry: keepExpiry }
+    })
+    return { ...footprint, writes }
   }
 
   #prepare(index: number, shard: number, { id, footprint }: PrepareStep): Applied {

@@ -9,6 +9,7 @@
  * - X4: The history of the lists, with plain calls and backups, is strictly serializable.
  * - X5: The balances sum to 0 in every audit and every backup.
  * - X9: After a call, the entries that it has read or returned have the version and the revision of their writes.
+ * - X12: A counter equals the sums of the committed calls, after each commit.
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
@@ -17,7 +18,7 @@ import { checkSerializability, describeAnomaly } from '../../serializability/che
 import type { TransactionRecord } from '../../serializability/history.js'
 import type { ViolationCode } from '../../violation.js'
 import { isKeyOfViews } from '../index-plan.js'
-import { accountPrefix } from '../transaction-plan.js'
+import { accountPrefix, counterPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
 import { jobEffectPrefix } from './job-ledger.js'
@@ -53,6 +54,8 @@ export class TransactionLedger {
   readonly #calls: Call[] = []
   /** The runs that may commit, by their writes. */
   readonly #returned = new Map<string, { readonly call: Call; readonly run: ProgramRun }>()
+  /** What the committed runs have added to each counter. */
+  readonly #counters = new Map<string, number>()
 
   constructor(environment: TransactionLedgerEnvironment) {
     this.#environment = environment
@@ -90,7 +93,7 @@ export class TransactionLedger {
       [...writes].some(([key]) => key.startsWith(queuePrefix) || key.startsWith(jobEffectPrefix) || isKeyOfViews(key))
     )
       return
-    const description = describeWrites(writes)
+    const description = describeWrites(new Map([...writes].filter(([key]) => !key.startsWith(counterPrefix))))
     const found = this.#returned.get(description)
     if (found === undefined) return violation('X3', `A commit writes ${description}, which no function has written`)
     const { call, run } = found
@@ -99,6 +102,19 @@ export class TransactionLedger {
     call.hasCommitted = true
     const difference = run.differenceFrom(commitOrder.stateAt(commitOrder.now))
     if (difference !== null) violation('X2', `${call.name} commits ${description}, but its ${difference}`)
+    for (const [key, amount] of run.sums) this.#counters.set(key, (this.#counters.get(key) ?? 0) + amount)
+    this.#checkCounters(call, writes, run)
+  }
+
+  /** Reads of a counter are held to the same values by X2. */
+  #checkCounters({ name }: Call, writes: Writes, { sums }: ProgramRun): void {
+    const actual = describeWrites(new Map([...writes].filter(([key]) => key.startsWith(counterPrefix))))
+    const expected = describeWrites(new Map(sums.keys().map((key) => [key, `${this.#counters.get(key)}`])))
+    if (actual !== expected)
+      this.#environment.violation(
+        'X12',
+        `${name} commits the counters ${actual}, but the committed sums are ${expected}`,
+      )
   }
 
   end(call: Call, outcome: Call['outcome']): void {

@@ -27,7 +27,13 @@ import type { NodePlan } from '../plan.js'
 import type { PlannedFault } from '../planned-events.js'
 import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
-import { accountPrefix, listPrefix, type PlannedTransaction, type ProgramStep } from '../transaction-plan.js'
+import {
+  accountPrefix,
+  counterPrefix,
+  listPrefix,
+  type PlannedTransaction,
+  type ProgramStep,
+} from '../transaction-plan.js'
 import type { SimulatedProcess, World } from '../world.js'
 import type { ProcessLeases } from './leases.js'
 
@@ -102,11 +108,13 @@ export class NodeTransactions {
     this.ledger.end(call, 'ok')
   }
 
-  /** Commits a transaction that reads all lists and accounts, and so needs every lock that an earlier one took. */
+  /** Commits a transaction that reads all lists, accounts and counters, and so needs every earlier one's locks. */
   async runLast(kv: Store, timeoutMs: number): Promise<void> {
     const call = this.ledger.begin('the last transaction')
     const scan = (prefix: string) => ({ kind: 'scan', prefix, limit: null, reverse: false, pageEntries: 100 }) as const
-    const steps: ProgramStep[] = [scan(listPrefix), scan(accountPrefix), { kind: 'put', key: 'a-last-transaction' }]
+    const hasCounters = this.#environment.plan.transactions?.some(({ kind }) => kind === 'counters')
+    const prefixes = [listPrefix, accountPrefix, ...(hasCounters ? [counterPrefix] : [])]
+    const steps: ProgramStep[] = [...prefixes.map(scan), { kind: 'put', key: 'a-last-transaction' }]
     const program = async (tx: Transaction) => {
       const run = this.#newRun(call)
       for (const step of steps) await run.execute(tx, step, {})

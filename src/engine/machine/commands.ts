@@ -21,7 +21,7 @@ import {
 } from '../../protocol/entries/command.js'
 import { StepOutcome } from '../../protocol/entries/commit-step.js'
 import { LeaseAction } from '../../protocol/entries/expiry.js'
-import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../protocol/entries/integer.js'
+import { addInteger, decodeInteger, formatInteger } from '../../protocol/entries/integer.js'
 import {
   maxResultBytes,
   readTransaction,
@@ -164,10 +164,8 @@ export class Commands {
   /** The command's TTL or lease applies only if it creates the key. An existing counter keeps its own. */
   #increment(shard: ShardState, command: CommandInBatch, name: string, slot: Slot): CommandResult {
     const before = slot.record as ValueRecord | null
-    const current = before === null ? 0n : parseInteger(before.value)
-    if (current === null) return refusalFor(before, CommandStatus.notANumber)
-    const sum = current + decodeInteger(command.value!)
-    if (!isInteger(sum)) return refusalFor(before, CommandStatus.outOfRange)
+    const sum = addInteger(before?.value, decodeInteger(command.value!))
+    if (typeof sum === 'string') return refusalFor(before, CommandStatus[sum])
     const refusal = before === null ? this.#writer.attachRefusal(shard, command, before) : null
     if (refusal !== null) return refusal
     const version = (before?.version ?? 0) + 1

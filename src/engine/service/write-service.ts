@@ -20,6 +20,7 @@ import {
   stampEntry,
 } from '../../protocol/entries/command.js'
 import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../protocol/entries/commit-step.js'
+import { withLockedSums } from '../../protocol/keys/footprint.js'
 import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
 import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../protocol/messages/kv-protocol.js'
@@ -167,7 +168,8 @@ export class WriteService {
     for (const { shard, footprint } of partsOf(step, command.shard)) {
       // The state machine knows the owner of a shard only once the shard has moved.
       isForeign ||= machine.ownershipOf(shard) === null && ownership.groupOf(shard) !== group
-      contendedKey ??= contention.findReserved(replica, footprint, step.ticket) ?? null
+      const access = step.action === StepAction.prepare ? withLockedSums(footprint) : footprint
+      contendedKey ??= contention.findReserved(replica, access, step.ticket) ?? null
     }
     if (scanned !== undefined && !isForeign) contendedKey ??= rangeCheck.findChange(command, scanned.ranges)
     if (isForeign) encoded[0] = StepMark.foreign

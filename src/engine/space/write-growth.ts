@@ -41,8 +41,10 @@ const shortestCounter = new Uint8Array(1)
 
 /** Throws CorruptionError if a value cannot be read. */
 export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
-  const changes = writesOf(machine, command).map(({ name, value, expiry }) => {
+  const changes = writesOf(machine, command).map(({ name, value: written, expiry, isSum }) => {
     const before = machine.read(fromLatin1(name))
+    // A counter hardly changes its length.
+    const value = isSum && before ? before.value : written
     const bytes = (value ? name.length + value.length : 0) - (before ? name.length + before.valueBytes : 0)
     return { name, exists: before !== undefined, value, expiry, bytes }
   })
@@ -88,6 +90,6 @@ function writesOf(machine: KvMachine, command: CommandInBatch): readonly KeyWrit
   }
   const before = machine.read(command.key)
   if (!meetsConditions(command, before ?? null)) return []
-  const value = type === CommandType.put ? command.value : (before?.value ?? shortestCounter)
-  return [{ name: toLatin1(command.key), value, expiry }]
+  const isSum = type === CommandType.increment
+  return [{ name: toLatin1(command.key), value: isSum ? shortestCounter : command.value, expiry, isSum }]
 }

@@ -124,7 +124,10 @@ export function leasesOf(
 }
 
 /** Validates the amount that `increment` adds. */
-export function incrementBy(by: number | bigint = 1): bigint {
+export const incrementBy = (by: number | bigint = 1): bigint => amountOf(by)
+
+/** Validates the amount that `sum` adds. It has no default, because a missing field must not count as 1. */
+export function amountOf(by: number | bigint): bigint {
   const isValid = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
   if (!isValid)
     throw new InvalidArgumentError(

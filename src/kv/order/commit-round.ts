@@ -9,7 +9,7 @@
 import { inBackground } from '../../base/background.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import type { Footprint, Ticket } from '../../protocol/keys/footprint.js'
+import { type Footprint, type Ticket, withoutSums } from '../../protocol/keys/footprint.js'
 import type { AttemptFootprint, KeyState } from '../transactions/backend.js'
 import { KeyOrder } from './key-order.js'
 
@@ -38,8 +38,8 @@ export class Round {
   }
 
   /** Shows a call's writes to the later calls. A key that nobody has read is assumed to be new. */
-  add({ writes }: AttemptFootprint): void {
-    for (const { name, value, expiry, leftMs } of writes) {
+  add(footprint: AttemptFootprint): void {
+    for (const { name, value, expiry, leftMs } of withoutSums(footprint).writes) {
       const version = (this.states.get(name)?.entry?.version ?? 0) + 1
       const entry = value === null ? undefined : { key: fromLatin1(name), value, version, revision: 0 }
       const isPermanent = expiry === undefined || leftMs === Number.POSITIVE_INFINITY
@@ -50,7 +50,7 @@ export class Round {
 
 /** A call's entry in a queue, for one round. */
 export class QueuedCall {
-  /** The footprint and the duration of the function's last run. */
+  /** The footprint and the duration of the function's last run. Its sums need no place in a queue. */
   readonly footprint: Footprint
   readonly runMs: number
   /** Whether the round must not start from a read that may be older than this call. */
@@ -64,7 +64,7 @@ export class QueuedCall {
   hasEnded = false
 
   constructor(footprint: Footprint, runMs: number, needsFreshRead: boolean) {
-    this.footprint = footprint
+    this.footprint = withoutSums(footprint)
     this.runMs = runMs
     this.needsFreshRead = needsFreshRead
   }

@@ -60,9 +60,11 @@ export interface Conflict {
   readonly name: string | undefined
   /** The function needs something that a shared commit cannot provide. */
   readonly mustRunAlone?: true
+  /** The store could not add to this key. The next run reads its counters, and so meets the errors of `increment`. */
+  readonly isSumRefused?: true
 }
 
-/** `revision` is that of the first written key's shard, after the commit. */
+/** `revision` is that of the first written key's shard after the commit, unless the attempt has sums. */
 export interface Committed {
   readonly revision: number
   /** The revisions that the predicted entries turned out to have, by key. */
@@ -82,6 +84,8 @@ export interface AttemptReads {
 export interface Coordinator extends AttemptReads {
   /** Resolves when the function can run for the first time. Returns null if it can do so now. */
   start(): Promise<void> | null
+  /** Whether a commit may have sums. */
+  acceptsSums(): boolean
   /** Whether only a commit can check these reads, because they were made among the calls of a shared commit. */
   needsCommit?(footprint: AttemptFootprint): boolean
   /** `runMs` is how long the function took. */

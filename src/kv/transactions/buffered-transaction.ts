@@ -9,6 +9,7 @@
  * 4. A run commits nothing if its function returns while a read is pending, because the code after that read may be a
  *    check, or may have more to write.
  * 5. A function cannot go on reading for ever from a state that never existed.
+ * 6. A sum reaches the commit only if the attempt has neither read its key nor covered it with a range.
  */
 
 import { copyOf, fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -22,14 +23,14 @@ import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
 import { fingerprintOf } from '../../protocol/entries/commit-step.js'
-import { formatInteger, isInteger, parseInteger } from '../../protocol/entries/integer.js'
-import { contains, keepExpiry, maxRanges, type TextRange } from '../../protocol/keys/footprint.js'
+import { formatInteger, isInteger } from '../../protocol/entries/integer.js'
+import { contains, maxRanges, type TextRange } from '../../protocol/keys/footprint.js'
 import type { WriteLimits } from '../../protocol/limits.js'
-import { expiryOf, incrementBy, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
+import { amountOf, expiryOf, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
 import { checkPermanent, namesExpiry } from '../calls/update-rules.js'
-import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
+import { fenceError } from '../calls/write-errors.js'
 import type { KeyLike, KeyValue, LifetimeOptions, ScanOptions, UpdateOptions, ValueLike } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
@@ -44,6 +45,7 @@ import type {
   Remaining,
   TransactionBackend,
 } from './backend.js'
+import { bufferedEntry, followedBy, integerOf, unchangedExpiry, withResult } from './buffered-writes.js'
 import { copyEntry, PredictedEntry } from './prediction.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
@@ -53,7 +55,6 @@ interface ScannedRange {
   readonly pages: PagePosition[]
 }
 
-const noValue = Buffer.alloc(0)
 /** A function is suspected of looping when it has made this many reads, and this many for each key that it uses. */
 const minLoopReads = 100
 const minLoopReadsPerKey = 4
@@ -86,6 +87,7 @@ export class BufferedTransaction implements Transaction {
   #freeBoundBytes = 4 * 1024 * 1024
   #readCalls = 0
   #validateAtCalls = minLoopReads
+  #hasSummed = false
   #hasReturned = false
   #hasEnded = false
 
@@ -170,7 +172,7 @@ export class BufferedTransaction implements Transaction {
 
   async #get(name: string): Promise<KeyValue | undefined> {
     const write = this.#writes.get(name)
-    if (write !== undefined) return bufferedEntry(write)
+    if (write !== undefined) return bufferedEntry(write.isSum ? await this.#resultOf(write) : write)
     const entry = await this.stored(name)
     // Copy the entry, because the function may modify it and read the key again.
     return entry && copyEntry(entry, fromLatin1(name), copyOf(entry.value))
@@ -179,7 +181,13 @@ export class BufferedTransaction implements Transaction {
   /** Like `get`, without its checks and copies, for code that awaits the entry and does not modify it. */
   async peek(name: string): Promise<KeyValue | undefined> {
     const write = this.#writes.get(name)
-    return write === undefined ? await this.stored(name) : bufferedEntry(write)
+    if (write === undefined) return await this.stored(name)
+    return bufferedEntry(write.isSum ? await this.#resultOf(write) : write)
+  }
+
+  /** Reads the key of a sum, and returns a put of the result. */
+  async #resultOf(sum: BufferedWrite): Promise<BufferedWrite> {
+    return withResult(sum, await this.stored(sum.name))
   }
 
   /** Reads a key as the store has it, ignoring the attempt's own writes. `name` is the key as a Latin-1 string. */
@@ -336,7 +344,9 @@ export class BufferedTransaction implements Transaction {
       while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
         const write = writes.pop()!
         isOverwritten = write.name === name
-        if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
+        // A sum to an absent key is a put of its amount.
+        const shown = isOverwritten && !plan.keysOnly ? withResult(write, entry) : write
+        if (write.value !== null) yield [write.name, bufferedEntry(shown, plan.keysOnly)!]
       }
       if (!isOverwritten) yield [name, entry]
     }
@@ -402,21 +412,38 @@ export class BufferedTransaction implements Transaction {
     return this.include(this.#unlessLooping(() => this.#increment(key, by, options)))
   }
 
-  async #increment(key: KeyLike, by?: number | bigint, rawOptions?: LifetimeOptions): Promise<{ value: bigint }> {
-    const requested = this.#expiryOf(checkOptions(kvShapes.transactionPut, rawOptions))
-    const name = this.#nameOf(key)
-    const amount = incrementBy(by)
-    const stored = this.#writes.has(name) ? undefined : await this.stored(name)
-    // Another increment may have written the key in the meantime.
-    const written = this.#writes.get(name)
-    const before = written === undefined ? stored : bufferedEntry(written)
-    const current = before === undefined ? 0n : parseInteger(before.value)
-    if (current === null) throw notANumberError(fromLatin1(name), before!)
-    const value = current + amount
-    if (!isInteger(value)) throw outOfRangeError(fromLatin1(name), before ?? { version: 0, revision: 0 })
-    const { expiry, lease } = before === undefined ? requested : (written ?? unchangedExpiry)
-    this.#write({ name, value: formatInteger(value), expiry, lease })
-    return { value }
+  async #increment(key: KeyLike, by: number | bigint = 1, rawOptions?: LifetimeOptions): Promise<{ value: bigint }> {
+    const sum = this.#sumOf(key, by, rawOptions)
+    const earlier = this.#writes.get(sum.name)
+    const stored = earlier === undefined || earlier.isSum ? await this.stored(sum.name) : undefined
+    // Another call may have written the key in the meantime.
+    const write = withResult(followedBy(this.#writes.get(sum.name), sum), stored)
+    this.#write(write)
+    return { value: integerOf(write) }
+  }
+
+  sum(key: KeyLike, by: number | bigint, options?: LifetimeOptions): void {
+    this.checkRunning()
+    const sum = this.#sumOf(key, by, options)
+    this.#write(followedBy(this.#writes.get(sum.name), sum))
+    this.#hasSummed = true
+  }
+
+  #sumOf(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions | undefined): BufferedWrite {
+    const lifetime = this.#expiryOf(checkOptions(kvShapes.transactionPut, rawOptions))
+    return { name: this.#nameOf(key), value: formatInteger(amountOf(by)), ...lifetime, isSum: true }
+  }
+
+  /** Turns those sums into a read and a write that the store cannot apply, or whose keys cause conflicts anyway. */
+  async #settleSums(acceptsSums: boolean): Promise<void> {
+    const isBlind = (sum: BufferedWrite) =>
+      acceptsSums &&
+      isInteger(integerOf(sum)) &&
+      !this.#stored.has(sum.name) &&
+      !this.#ranges.some((range) => contains(range, sum.name))
+    const sums = [...this.#writes.values()].filter((write) => write.isSum && !isBlind(write))
+    const puts = await Promise.all(sums.map((sum) => this.#resultOf(sum)))
+    for (const put of puts) this.#write(put)
   }
 
   view<Within>(view: Transactional<Within>): Within {
@@ -503,7 +530,7 @@ export class BufferedTransaction implements Transaction {
   }
 
   /** Waits for the calls that the function has left behind, and then runs the deferred work. */
-  async finish(): Promise<void> {
+  async finish(acceptsSums: boolean): Promise<void> {
     const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
     if (hasLeftReads && this.#writes.size > 0)
       throw new InvalidArgumentError(
@@ -512,6 +539,7 @@ export class BufferedTransaction implements Transaction {
       )
     this.#hasReturned = true
     for (const work of this.#deferred) await work()
+    if (this.#hasSummed) await this.#settleSums(acceptsSums)
   }
 
   /** Refuses further calls, and returns what was read and written so far. */
@@ -540,8 +568,6 @@ interface ScanPlan extends TextRange {
   readonly ignoresWrites?: true
 }
 
-const unchangedExpiry = { expiry: keepExpiry, lease: undefined } as const
-
 function conflictError(): ClosedError {
   return new ClosedError('This run of the transaction has a conflict: let the error pass, and the function runs again')
 }
@@ -552,12 +578,6 @@ function endedError(): ClosedError {
 
 function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, limit: number): ScanOptions {
   return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }
-}
-
-/** Returns a buffered write as the attempt's own reads see it, or undefined for a delete. */
-export function bufferedEntry({ name, value }: BufferedWrite, keysOnly = false): KeyValue | undefined {
-  if (value === null) return undefined
-  return { key: fromLatin1(name), value: keysOnly ? noValue : Buffer.from(value), version: 0, revision: 0 }
 }
 
 function bytesOf({ name, value }: BufferedWrite): number {

@@ -6,6 +6,7 @@
  * 2. Neither a result nor an exception of the function reaches the caller unless its reads were consistent.
  * 3. The function runs again only if the last attempt certainly had no effect.
  * 4. A read-only transaction with ranges reserves them, which delays their writers, only if snapshots have failed it.
+ * 5. A conflict over the key of a sum repeats only the commit, which checks the reads again.
  */
 
 import { inBackground } from '../../base/background.js'
@@ -76,6 +77,7 @@ class TransactionCall<Result> {
   /** The snapshot that serves the current attempt, if any. */
   #pinned: SnapshotReads | null = null
   #snapshots = 0
+  #hasRefusedSum = false
   /** The latest run of the function, whose writes count against the store's limit. */
   #attempt: BufferedTransaction | undefined
 
@@ -114,7 +116,8 @@ class TransactionCall<Result> {
       if (started !== null) await started
       for (;;) {
         run = await this.#runOnce()
-        const verdict = await this.#verdictOf(run)
+        let verdict = await this.#verdictOf(run)
+        while (isOverSum(run, verdict)) verdict = await this.#commitAgain(run, verdict)
         if (verdict === null) break
         if ('revision' in verdict) {
           run.attempt.onCommitted(verdict)
@@ -146,7 +149,7 @@ class TransactionCall<Result> {
     this.#attempt = attempt
     let outcome: Outcome<Result>
     try {
-      outcome = { result: await resultOf(backend, runAttempt(attempt, this.#function, this.#fence), withSlack) }
+      outcome = { result: await resultOf(backend, this.#runAttempt(attempt), withSlack) }
     } catch (error) {
       outcome = { error }
     }
@@ -156,6 +159,14 @@ class TransactionCall<Result> {
     if ('error' in outcome && isTimeout(outcome.error) && endMs >= this.#deadlineMs - timerSlackMs) throw outcome.error
     remaining()
     return { attempt, outcome, footprint, startMs, runMs: endMs - startMs }
+  }
+
+  async #runAttempt(attempt: BufferedTransaction): Promise<Result> {
+    const run = this.#function
+    if (this.#fence !== undefined) await attempt.checkFence(this.#fence)
+    const result = checkFinished(await run(attempt), 'The function of the transaction')
+    await attempt.finish(!this.#hasRefusedSum && this.#coordinator.acceptsSums())
+    return result
   }
 
   /** Commits or validates a run. Null means that its reads were consistent, and that there was nothing to commit. */
@@ -169,7 +180,16 @@ class TransactionCall<Result> {
     return mustCommit ? this.#coordinator.commit(effect, runMs) : attempt.validate(footprint)
   }
 
-  #recordConflict({ attempt }: Run<Result>, { name }: Conflict): void {
+  /** Waits alone until a counter is neither locked nor reserved: a round would need another run of the function. */
+  async #commitAgain({ footprint, runMs }: Run<Result>, { name }: Conflict): Promise<Verdict> {
+    this.#conflicts.count++
+    this.#conflicts.name = name
+    await this.#coordinator.awaitTurn(footprint, runMs, Number.POSITIVE_INFINITY)
+    return this.#coordinator.commit(footprint, runMs)
+  }
+
+  #recordConflict({ attempt }: Run<Result>, { name, isSumRefused }: Conflict): void {
+    if (isSumRefused) this.#hasRefusedSum = true
     tracing.tracer?.onConflict(attempt, name === undefined ? undefined : fromLatin1(name))
     this.#conflicts.count++
     this.#conflicts.name = name ?? this.#conflicts.name
@@ -200,15 +220,10 @@ class TransactionCall<Result> {
   }
 }
 
-async function runAttempt<Result>(
-  attempt: BufferedTransaction,
-  run: TransactionFunction<Result>,
-  fence: CommandFence | undefined,
-): Promise<Result> {
-  if (fence !== undefined) await attempt.checkFence(fence)
-  const result = checkFinished(await run(attempt), 'The function of the transaction')
-  await attempt.finish()
-  return result
+/** Whether a commit has failed only over a key that the run adds to, and has therefore not read. */
+function isOverSum({ attempt, outcome }: Run<unknown>, verdict: Verdict): verdict is Conflict & { name: string } {
+  if (verdict === null || 'revision' in verdict || verdict.name === undefined || verdict.isSumRefused) return false
+  return 'result' in outcome && attempt.conflict === null && attempt.written(verdict.name)?.isSum === true
 }
 
 function isTimeout(error: unknown): error is UnavailableError {

@@ -20,6 +20,7 @@ import {
   type Ticket,
 } from '../keys/footprint.js'
 import { readExpiry, writeExpiry } from './expiry.js'
+import { parseInteger } from './integer.js'
 
 /** The length of an attempt's id, and of the owner of a ticket. Both are random, and only their client knows them. */
 export const transactionIdBytes = 16
@@ -62,6 +63,8 @@ export const StepOutcome = {
   full: 4,
   leaseLost: 5,
   leaseFull: 6,
+  /** The key of a sum, which is the body, holds no integer, or the result would be out of range. */
+  sumRefused: 7,
 } as const
 export type StepOutcome = (typeof StepOutcome)[keyof typeof StepOutcome]
 
@@ -209,6 +212,8 @@ export function partsOf(step: Step, shard: number): readonly ShardFootprint[] {
 const WriteKind = { delete: 0, put: 1, putExpiring: 2, putKeepingExpiry: 3 } as const
 /** A flag on the kind of a put: its `viewLength` follows. */
 const viewLengthFlag = 4
+/** A flag on the kind of a put: it is a sum. */
+const sumFlag = 8
 
 export function writeFootprint(
   writer: Writer,
@@ -238,12 +243,12 @@ export function readFootprint(reader: Reader, isPredicted = false): Footprint {
   return { reads, writes, ranges: readRanges(reader, () => readRange(reader)) }
 }
 
-function writeWrite(writer: Writer, { value, expiry, viewLength = 0 }: KeyWrite, respectsGuards: boolean): void {
+function writeWrite(writer: Writer, { value, expiry, viewLength = 0, isSum }: KeyWrite, respectsGuards: boolean): void {
   if (value === null) return void writer.u8(WriteKind.delete)
   const kind =
     expiry === undefined ? WriteKind.put : expiry === keepExpiry ? WriteKind.putKeepingExpiry : WriteKind.putExpiring
-  if (respectsGuards) writer.u8(kind | viewLengthFlag).varint(viewLength)
-  else writer.u8(kind)
+  writer.u8(kind | (respectsGuards ? viewLengthFlag : 0) | (isSum ? sumFlag : 0))
+  if (respectsGuards) writer.varint(viewLength)
   writer.bytes(value)
   if (expiry !== undefined && expiry !== keepExpiry) writeExpiry(writer, expiry)
 }
@@ -251,13 +256,17 @@ function writeWrite(writer: Writer, { value, expiry, viewLength = 0 }: KeyWrite,
 function readWrite(reader: Reader): KeyWrite {
   const name = readName(reader)
   const head = reader.u8()
-  const kind = head > viewLengthFlag ? head - viewLengthFlag : head
-  if (kind > WriteKind.putKeepingExpiry) throw malformed(`Unknown write ${head} in a transaction`)
-  const viewLength = kind === head ? undefined : reader.varint()
+  const kind = head & ~(viewLengthFlag | sumFlag)
+  if (kind > WriteKind.putKeepingExpiry || (kind === WriteKind.delete && head !== kind))
+    throw malformed(`Unknown write ${head} in a transaction`)
+  const viewLength = head & viewLengthFlag ? reader.varint() : undefined
   const value = kind === WriteKind.delete ? null : reader.bytes()
   const expiry =
     kind === WriteKind.putExpiring ? readExpiry(reader) : kind === WriteKind.putKeepingExpiry ? keepExpiry : undefined
-  return viewLength === undefined ? { name, value, expiry } : { name, value, expiry, viewLength }
+  const write: KeyWrite = viewLength === undefined ? { name, value, expiry } : { name, value, expiry, viewLength }
+  if (!(head & sumFlag)) return write
+  if (parseInteger(value!) === null) throw malformed('The amount of a sum is not an integer of at most 64 bits')
+  return { ...write, isSum: true }
 }
 
 /** An empty upper bound stands for none, because a range that ends there would be empty. */

@@ -1,6 +1,6 @@
 /**
- * The signed 64-bit integers that `increment` works with. A command encodes one in eight bytes. A stored value is a
- * decimal string, so that `get` and `put` can read and write it from any language.
+ * The signed 64-bit integers that `increment` and `sum` work with. A command encodes one in eight bytes. A stored value
+ * is a decimal string, so that `get` and `put` can read and write it from any language.
  *
  * Invariant: each integer has exactly one string form (no leading zeros, no `+`, no `-0`), so the values that
  * `increment` writes can be compared as bytes.
@@ -36,6 +36,13 @@ export function parseInteger(value: Uint8Array): bigint | null {
   if (!decimal.test(text)) return null
   const number = BigInt(text)
   return isInteger(number) ? number : null
+}
+
+/** Adds to a stored value, which counts as 0 if it is absent. Returns the result, or the reason why there is none. */
+export function addInteger(stored: Uint8Array | undefined, amount: bigint): bigint | 'notANumber' | 'outOfRange' {
+  const current = stored === undefined ? 0n : parseInteger(stored)
+  if (current === null) return 'notANumber'
+  return isInteger(current + amount) ? current + amount : 'outOfRange'
 }
 
 /**

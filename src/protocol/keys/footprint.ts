@@ -2,7 +2,8 @@
  * A footprint lists what a transaction reads and writes. `AccessTable` finds the footprints that conflict with another
  * one, and is the basis of both locks and reservations. Keys are Latin-1 strings, which sort in byte order.
  *
- * Invariant: two accesses conflict if one writes a key that the other reads, writes, or covers with a range.
+ * Invariant: two accesses conflict if one writes a key that the other reads, writes, or covers with a range. Only two
+ * sums of a key do not conflict, because their order does not matter.
  */
 import { toLatin1 } from '../../base/bytes.js'
 
@@ -15,7 +16,7 @@ export interface TextRange {
 /** The keys and ranges that a call needs. */
 export interface Access {
   readonly reads: readonly { readonly name: string }[]
-  readonly writes: readonly { readonly name: string }[]
+  readonly writes: readonly Pick<KeyWrite, 'name' | 'isSum'>[]
   readonly ranges: readonly TextRange[]
 }
 
@@ -43,6 +44,27 @@ export interface KeyWrite {
   readonly expiry: number | Uint8Array | typeof keepExpiry | undefined
   /** The length of the prefix of the view whose indexes the put maintains, or 0. Index guards ignore a put without it. */
   readonly viewLength?: number | undefined
+  /** Makes this a put only if the key is absent. Otherwise the value, an integer, is added, and the key's expiry stays. */
+  readonly isSum?: boolean | undefined
+}
+
+/** The protocol version from which steps and reservations may have sums. */
+export const sumProtocolVersion = 5
+
+export const isSum = (write: Pick<KeyWrite, 'isSum'>): boolean => write.isSum === true
+
+/** Returns a footprint without its sums, which neither depend on other calls nor can be predicted by them. */
+export function withoutSums<Whole extends Access>(access: Whole): Whole {
+  return access.writes.some(isSum) ? { ...access, writes: access.writes.filter((write) => !write.isSum) } : access
+}
+
+/** Returns an access in which the sums that `isPrepared` accepts count as other writes do: they need an exclusive lock. */
+export function withLockedSums({ reads, writes, ranges }: Access, isPrepared = (_name: string) => true): Access {
+  return {
+    reads,
+    ranges,
+    writes: writes.map((write) => (write.isSum && isPrepared(write.name) ? { name: write.name } : write)),
+  }
 }
 
 export interface Footprint extends Access {
@@ -85,35 +107,36 @@ export function textRangeOf({ gte, lt }: { readonly gte: Uint8Array; readonly lt
 export class AccessTable<Holder extends Access> {
   readonly #readers = new Map<string, Holder[]>()
   readonly #writers = new Map<string, Holder[]>()
+  readonly #adders = new Map<string, Holder[]>()
   readonly #scanners = new Set<Holder>()
 
   add(holder: Holder): void {
     for (const { name } of holder.reads) addTo(this.#readers, name, holder)
-    for (const { name } of holder.writes) addTo(this.#writers, name, holder)
+    for (const { name, isSum } of holder.writes) addTo(isSum ? this.#adders : this.#writers, name, holder)
     if (holder.ranges.length > 0) this.#scanners.add(holder)
   }
 
   remove(holder: Holder): void {
     for (const { name } of holder.reads) removeFrom(this.#readers, name, holder)
-    for (const { name } of holder.writes) removeFrom(this.#writers, name, holder)
+    for (const { name, isSum } of holder.writes) removeFrom(isSum ? this.#adders : this.#writers, name, holder)
     if (holder.ranges.length > 0) this.#scanners.delete(holder)
   }
 
   /** The keys that some holder writes. */
   get writtenKeys(): Iterable<string> {
-    return this.#writers.keys()
+    return this.#adders.size === 0 ? this.#writers.keys() : [...this.#writers.keys(), ...this.#adders.keys()]
   }
 
-  /** Returns the most recently added holder that writes a key, among those that `counts` accepts. */
+  /** Returns a holder that writes a key, preferably a recent one, among those that `counts` accepts. */
   findWriter(name: string, counts: (holder: Holder) => boolean): Holder | undefined {
-    return this.#writers.get(name)?.findLast(counts)
+    return this.#writers.get(name)?.findLast(counts) ?? this.#adders.get(name)?.findLast(counts)
   }
 
   /** Returns a holder that conflicts with `access`, among those that `counts` accepts, and the key that they share. */
   findConflict(access: Access, counts: (holder: Holder) => boolean): { holder: Holder; name: string } | undefined {
-    for (const { name } of access.writes) {
-      const holder =
-        this.findWriter(name, counts) ?? this.#readers.get(name)?.findLast(counts) ?? this.#findScanner(name, counts)
+    for (const { name, isSum } of access.writes) {
+      const writer = isSum ? this.#writers.get(name)?.findLast(counts) : this.findWriter(name, counts)
+      const holder = writer ?? this.#readers.get(name)?.findLast(counts) ?? this.#findScanner(name, counts)
       if (holder !== undefined) return { holder, name }
     }
     for (const { name } of access.reads) {
@@ -121,7 +144,7 @@ export class AccessTable<Holder extends Access> {
       if (holder !== undefined) return { holder, name }
     }
     for (const range of access.ranges) {
-      for (const name of this.#writers.keys()) {
+      for (const name of this.writtenKeys) {
         const holder = contains(range, name) ? this.findWriter(name, counts) : undefined
         if (holder !== undefined) return { holder, name }
       }

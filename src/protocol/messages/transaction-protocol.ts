@@ -18,7 +18,7 @@ import {
   writeRange,
   writeTicket,
 } from '../entries/commit-step.js'
-import type { Access, KeyRead, RangeRead, Ticket } from '../keys/footprint.js'
+import { type Access, isSum, type KeyRead, type RangeRead, type Ticket } from '../keys/footprint.js'
 
 /** How long a leader lets a reservation wait before it responds that the client must ask again. */
 export const reservationPollMs = 500
@@ -92,12 +92,16 @@ export function encodeReservation({
 }: ReservationRequest): Uint8Array {
   const writer = writeTicket(writeNumbers(new Writer(128), shards), ticket)
   writer.varint(version).varint(holdMs)
-  for (const keys of [reads, writes]) {
+  const writeKeys = (keys: Access['reads']) => {
     writer.varint(keys.length)
     for (const { name } of keys) writeName(writer, name)
   }
+  writeKeys(reads)
+  writeKeys(writes.filter((write) => !write.isSum))
   writer.varint(ranges.length)
   for (const range of ranges) writeRange(writer, range)
+  // A leader of protocol version 4 accepts nothing after the ranges.
+  if (writes.some(isSum)) writeKeys(writes.filter(isSum))
   return writer.view()
 }
 
@@ -108,8 +112,9 @@ export function readReservation(bytes: Uint8Array): ReservationRequest {
     throw new CorruptionError(`A reservation needs a ticket, and can last at most ${maxReservationMs} ms`, 'MALFORMED')
   const readKeys = () => readList(reader, 1, () => ({ name: readName(reader) }))
   const [reads, writes, ranges] = [readKeys(), readKeys(), readRanges(reader, () => readRange(reader))]
+  const sums = reader.remaining === 0 ? [] : readKeys().map(({ name }) => ({ name, isSum: true }))
   reader.end()
-  return { shards, ticket, version, holdMs, reads, writes, ranges }
+  return { shards, ticket, version, holdMs, reads, writes: [...writes, ...sums], ranges }
 }
 
 /** `refused` means that the leader holds too many reservations. */

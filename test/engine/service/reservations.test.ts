@@ -7,8 +7,9 @@ import { fc } from '../../support/fast-check.js'
 
 const blocks = (one: Access, other: Access) =>
   one.writes.some(
-    ({ name }) =>
-      [...other.reads, ...other.writes].some((key) => key.name === name) ||
+    ({ name, isSum }) =>
+      other.reads.some((key) => key.name === name) ||
+      other.writes.some((key) => key.name === name && !(isSum && key.isSum)) ||
       other.ranges.some((range) => contains(range, name)),
   )
 
@@ -20,7 +21,7 @@ describe('Reservations', () => {
     const reservation = fc.record({
       number: fc.nat(3),
       reads: keys,
-      writes: keys,
+      writes: fc.array(fc.record({ name: key, isSum: fc.boolean() }), { maxLength: 2 }),
       ranges: fc.array(range, { maxLength: 1 }),
       leavesAt: fc.nat(),
     })
@@ -29,7 +30,7 @@ describe('Reservations', () => {
       const granted = new Set<Reservation>()
       const all = requests.map(({ number, reads, writes, ranges, leavesAt }, at) => {
         return {
-          reservation: reservations.add({ number, owner: `${at}` }, { ...accessOf(reads, writes), ranges }),
+          reservation: reservations.add({ number, owner: `${at}` }, { ...accessOf(reads), writes, ranges }),
           rank: 10 * number + at,
           leavesAt,
         }

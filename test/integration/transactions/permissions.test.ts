@@ -50,6 +50,16 @@ describe('the transactions of a restricted client', () => {
     expect((await kv.getMany(keys)).map((entry) => String(entry?.value))).to.deep.equal(keys.map(() => '3'))
   })
 
+  it('add to its counters, and wait for the locks of other sums', async () => {
+    let runs = 0
+    const add = () => tenant.transaction((tx) => [runs++, keys.map((key) => tx.sum(key, 2))])
+    await Promise.all([add(), add(), add()])
+    expect([runs, ...(await kv.getMany(keys)).map((entry) => Number(entry!.value))]).to.deep.equal([
+      3,
+      ...keys.map(() => 9),
+    ])
+  })
+
   it('maintain, build, read and drop the indexes of its views', async () => {
     const viewOf = (store: Store) => store.view<number>('tenant/view/').withUniqueIndex('value', (value) => value)
     await viewOf(tenant).put('a', 1)
@@ -84,6 +94,8 @@ describe('the transactions of a restricted client', () => {
     for (const call of [
       () => tenant.transaction((tx) => [...keys, 'other'].map((key) => tx.put(key, 'changed'))),
       () => tenant.transaction((tx) => ['other', ...keys].map((key) => tx.delete(key))),
+      () => tenant.transaction((tx) => [...keys, 'other'].map((key) => tx.sum(key, 1))),
+      () => reader.transaction((tx) => tx.sum(keys[0]!, 1)),
       () => tenant.transaction((tx) => tx.get('other')),
       () => tenant.transaction((tx) => tx.count({ prefix: 'tenant' })),
       () => tenant.transaction((tx) => tx.put(keys[0]!, 'changed'), { fence }),

@@ -31,6 +31,7 @@ describe('a cluster whose disks are full', () => {
         () => kv.put('{a}old', large),
         () => kv.update('updated', () => 'v'),
         () => kv.transaction((tx) => tx.put('single', 'v')),
+        () => kv.transaction((tx) => tx.sum('summed', 1)),
         () => new Queue(kv, 'jobs', { runtime }).add(1),
       ]
       for (const call of calls) expect(await failureOf(call()), `${call}`).to.be.instanceOf(NoSpaceError)
@@ -55,6 +56,14 @@ describe('a cluster whose disks are full', () => {
       const endsMs = await Promise.all(calls.map((call) => call.then(() => runtime.nowMs())))
       expect(await Promise.all(calls)).to.deep.equal(['NO_SPACE', 'ok', 'ok', 'CONDITION_FAILED', 'FENCED'])
       expect(new Set(endsMs).size).to.equal(1)
+    }))
+
+  it('still adds to a counter that exists', () =>
+    SpaceCluster.run(async (cluster) => {
+      await cluster.kv.put('counter', '99')
+      await cluster.setFree(Free.full)
+      await cluster.kv.transaction((tx) => tx.sum('counter', 1))
+      expect(String((await cluster.kv.get('counter'))!.value)).to.equal('100')
     }))
 
   it('refuses overwrites once half of the reserve is used up', () =>

@@ -4,7 +4,13 @@ import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { TransactionsRecord } from '../../../src/engine/machine/records/transactions-record.js'
 import { CommandType, checkBatch, writeBatchHeader, writeCommand } from '../../../src/protocol/entries/command.js'
-import { encodeStep, readStep, type Step, StepAction } from '../../../src/protocol/entries/commit-step.js'
+import {
+  type CommitStep,
+  encodeStep,
+  readStep,
+  type Step,
+  StepAction,
+} from '../../../src/protocol/entries/commit-step.js'
 import { type Footprint, keepExpiry } from '../../../src/protocol/keys/footprint.js'
 import { shardOfLatin1 } from '../../../src/protocol/keys/sharding.js'
 import {
@@ -34,7 +40,9 @@ const parts = {
   writes: list(write),
   ranges: list(fc.record(range, plain)),
 }
-const footprint = fc.record(parts, plain) as fc.Arbitrary<Footprint>
+const amount = fc.bigInt({ min: -(2n ** 63n), max: 2n ** 63n - 1n }).map((integer) => Buffer.from(`${integer}`))
+const sum = fc.record({ name, value: amount, expiry, isSum: fc.constant(true) }, plain)
+const footprint = fc.record({ ...parts, writes: list(fc.oneof(write, sum)) }, plain) as fc.Arbitrary<Footprint>
 const predictions = list(fc.record({ name, revision: number, fingerprint: text(1, 64) }, plain))
 const predicted = fc.record({ ...parts, reads: predictions }, plain) as fc.Arbitrary<Footprint>
 const action = <Name extends keyof typeof StepAction>(which: Name) => fc.constant(StepAction[which])
@@ -96,6 +104,29 @@ function describeFormat<Value>(
 
 describeFormat('a commit step', step, encodeStep, readStep)
 
+describe('a sum in a commit step', () => {
+  const encoded = (value: string, respectsGuards: boolean) => {
+    const writes = [{ name: 'a', value: Buffer.from(value), expiry: undefined, isSum: true }]
+    const parts = [{ shard: 0, footprint: { reads: [], writes, ranges: [] } }]
+    return Buffer.from(encodeStep({ action: StepAction.commit, ticket: null, prepared: null, parts }, respectsGuards))
+  }
+
+  it('is a put with a flag, to which index guards apply', () => {
+    expect(encoded('-7', true).toString('hex')).to.equal('0002000001000001 0161 0d 00 022d37 00'.replaceAll(' ', ''))
+    const [part] = (readStep(encoded('-7', true)) as CommitStep).parts
+    expect(part!.footprint.writes[0]).to.include({ isSum: true, viewLength: 0 })
+  })
+
+  it('is refused unless it is a put of an integer of 64 bits', () => {
+    for (const value of ['', '1.5', '01', `${2n ** 63n}`])
+      expect(() => readStep(encoded(value, false))).to.throw(CorruptionError, /amount of a sum/)
+    for (const kind of [4, 8, 12, 17]) {
+      const changed = encoded('1', false).fill(kind, 10, 11)
+      expect(() => readStep(changed)).to.throw(CorruptionError, `Unknown write ${kind}`)
+    }
+  })
+})
+
 describeFormat(
   'a validation',
   fc.record(
@@ -129,6 +160,21 @@ describeFormat(
   encodeReservation,
   readReservation,
 )
+
+describe('a reservation with sums', () => {
+  it('round-trips, and only adds them to the end of the format of protocol version 4', async () => {
+    const sums = fc.array(fc.record({ name, isSum: fc.constant(true) }, plain), { minLength: 1, maxLength: 3 })
+    const property = fc.property(ticket, names, sums, (ticket, writes, sums) => {
+      const plainRequest = { shards: [1], ticket, version: 1, holdMs: 1, reads: [], writes, ranges: [] }
+      const request = { ...plainRequest, writes: [...writes, ...sums] }
+      const encoded = Buffer.from(encodeReservation(request))
+      expect(readReservation(encoded)).to.deep.equal(request)
+      expect(() => readReservation(encoded.subarray(0, -1))).to.throw(CorruptionError)
+      expect(readReservation(encoded.subarray(0, encodeReservation(plainRequest).length))).to.deep.equal(plainRequest)
+    })
+    await fc.assert(property)
+  })
+})
 
 describeFormat(
   "a shard's record of transactions",

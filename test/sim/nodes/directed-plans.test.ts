@@ -21,6 +21,7 @@ const queueSituations = [
 const withOwnTest: readonly string[] = [
   'corruptLeaders',
   'lists',
+  'counters',
   'indexReleases',
   ...[...stopSituations, ...queueSituations].map(([name]) => name),
 ]
@@ -61,6 +62,9 @@ describe('the node simulator with a directed plan and no bug', function () {
     expect(violation).to.equal(null)
     expect(reached).to.include.keys('index-bypassed', 'index-repaired-after-bypass', 'index-build-INDEX_MISMATCH')
   })
+
+  it('finds exact counters after sums in commits and in prepared parts', () =>
+    expectReached('counters', ['sum-in-commit', 'sum-in-prepare', 'counters-ok']))
 
   it('finishes every contending transaction in time when there are no faults', async () => {
     const { violation, reached } = await runNodeSimulation({ seed: 2, plan: directedPlan('lists', 2) })

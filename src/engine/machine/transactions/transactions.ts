@@ -8,6 +8,7 @@
  *    fail.
  * 3. Once an inquiry has found no commit record, the transaction never commits: its generation is over.
  * 4. A commit record is deleted only by a `forget`, which is sent when all parts have been resolved.
+ * 5. A sum becomes an ordinary put when its step is applied, so no prepared part has one.
  */
 
 import { fromLatin1 } from '../../../base/bytes.js'
@@ -24,7 +25,15 @@ import {
   StepOutcome,
   writeNumbers,
 } from '../../../protocol/entries/commit-step.js'
-import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../protocol/keys/footprint.js'
+import { addInteger, formatInteger, parseInteger } from '../../../protocol/entries/integer.js'
+import {
+  contains,
+  type Footprint,
+  isSum,
+  type KeyRead,
+  type KeyWrite,
+  keepExpiry,
+} from '../../../protocol/keys/footprint.js'
 import type { Validation } from '../../../protocol/messages/transaction-protocol.js'
 import { invariant } from '../../../raft/invariant.js'
 import type { StateStore } from '../../storage/state/state-store.js'
@@ -91,10 +100,12 @@ export class Transactions {
     }
   }
 
-  prepare(shard: number, { id, home, generation, recoveryDelayMs: delayMs, footprint }: PrepareStep): CommandResult {
+  prepare(shard: number, step: PrepareStep): CommandResult {
+    const { id, home, generation, recoveryDelayMs: delayMs } = step
     const { locks, timeIn } = this.#options
     const record = locks.recordOf(shard)
     if (record?.parts.has(id)) return resultOf(StepOutcome.conflict)
+    const footprint = this.#withResults(step.footprint)
     const refusal = this.#refusal(shard, footprint, id)
     if (refusal !== null) return refusal
     const count = record?.parts.size ?? 0
@@ -116,12 +127,14 @@ export class Transactions {
       if (commits !== undefined && commits.size >= maxCommitRecords) return resultOf(StepOutcome.full)
     }
     const revisions: number[] = []
-    for (const { shard, footprint } of parts) {
+    const footprints = parts.map(({ footprint }) => this.#withResults(footprint))
+    for (const [at, footprint] of footprints.entries()) {
+      const { shard } = parts[at]!
       const refusal = this.#refusal(shard, footprint, prepared?.id ?? null)
       if (refusal !== null) return refusal
       for (const { name, fingerprint } of footprint.reads) if (fingerprint) revisions.push(values.get(name)!.revision)
     }
-    for (const { shard, footprint } of parts) write(shard, footprint.writes)
+    for (const [at, { shard }] of parts.entries()) write(shard, footprints[at]!.writes)
     // A part without writes needs no record: releasing its locks is the same for a commit and an abort.
     if (prepared !== null && prepared.shards.length > 0) {
       const { id, shards } = prepared
@@ -193,15 +206,28 @@ export class Transactions {
     })?.name
   }
 
+  /** Replaces each sum with a put of its result. A sum that has no result remains. */
+  #withResults(footprint: Footprint): Footprint {
+    if (!footprint.writes.some(isSum)) return footprint
+    const writes = footprint.writes.map((write): KeyWrite => {
+      if (!write.isSum) return write
+      const before = this.#options.values.get(write.name)
+      const result = addInteger(before?.value, parseInteger(write.value!)!)
+      if (typeof result === 'string') return write
+      return { ...write, value: formatInteger(result), expiry: before ? keepExpiry : write.expiry, isSum: false }
+    })
+    return { ...footprint, writes }
+  }
+
   /** Returns the result for a footprint that cannot be prepared or committed now, or null if it can. */
   #refusal(shard: number, footprint: Footprint, ownId: string | null): CommandResult | null {
     const { guards, locks, leaseRefusal } = this.#options
     const name = this.#changedKey(footprint.reads) ?? locks.find([shard], footprint, ownId)?.name
-    if (name !== undefined)
-      return { status: CommandStatus.ok, version: StepOutcome.conflict, revision: 0, body: fromLatin1(name) }
+    if (name !== undefined) return resultFor(StepOutcome.conflict, name)
     for (const write of footprint.writes) {
       const bypass = write.viewLength === undefined ? null : guards.refusal(write.name, write.viewLength)
       if (bypass !== null) return bypass
+      if (write.isSum) return resultFor(StepOutcome.sumRefused, write.name)
     }
     const refusal = leaseRefusal(shard, footprint.writes)
     if (refusal === null) return null
@@ -222,6 +248,10 @@ export class Transactions {
     locks.assertDerivedFrom(shard, record)
     store.put(slot, record.isEmpty ? null : record)
   }
+}
+
+function resultFor(outcome: StepOutcome, name: string): CommandResult {
+  return { status: CommandStatus.ok, version: outcome, revision: 0, body: fromLatin1(name) }
 }
 
 function resultOf(outcome: StepOutcome, revision = 0): CommandResult {

@@ -38,7 +38,7 @@ export interface ContenderOptions {
 interface GroupAccess extends Access {
   readonly shards: Set<number>
   readonly reads: { readonly name: string }[]
-  readonly writes: { readonly name: string }[]
+  readonly writes: Access['writes'][number][]
   readonly ranges: TextRange[]
 }
 

@@ -34,7 +34,7 @@ import {
   type PagePosition,
   type Remaining,
 } from '../../../kv/transactions/backend.js'
-import type { Footprint } from '../../../protocol/keys/footprint.js'
+import { type Footprint, sumProtocolVersion, withoutSums } from '../../../protocol/keys/footprint.js'
 import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
@@ -111,6 +111,10 @@ export class ClusterCoordinator implements Coordinator {
     await awaitCluster(this.#context, this.#remaining)
     this.#window.end()
     this.#window = this.#enterWindow()
+  }
+
+  acceptsSums(): boolean {
+    return this.#context.router.protocolVersion >= sumProtocolVersion
   }
 
   needsCommit(footprint: AttemptFootprint): boolean {
@@ -247,21 +251,23 @@ export class ClusterCoordinator implements Coordinator {
   }
 
   async #awaitTurnAlone(footprint: Footprint, attemptMs: number): Promise<void> {
-    const { turns, awaitWithin } = this.#context
-    if (footprint.writes.length > 0) this.#localTurn ??= turns.join(footprint)
+    const { turns, twoPhaseCommit, awaitWithin } = this.#context
+    const access = twoPhaseCommit.accessOf(footprint)
+    if (footprint.writes.length > 0) this.#localTurn ??= turns.join(withoutSums(access))
     if (this.#localTurn?.waiting) {
       // The call ahead may be waiting for what this one has reserved for an earlier run without writes.
       this.#contender?.release()
       await awaitWithin(this.#localTurn.waiting, this.#remaining, 'the earlier calls had finished')
     }
     this.#contender ??= new Contender(this.#context)
-    await this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
+    await this.#contender.awaitTurn(access, attemptMs, this.#remaining)
     this.#localTurn?.endAfter(holdMsFor(attemptMs))
   }
 
-  #contendedKey({ reads, writes }: Footprint): string | undefined {
+  #contendedKey(footprint: Footprint): string | undefined {
     const { queues } = this.#context
-    return queues.isEmpty ? undefined : [...reads, ...writes].find(({ name }) => queues.has(name))?.name
+    if (queues.isEmpty) return undefined
+    return [...footprint.reads, ...withoutSums(footprint).writes].find(({ name }) => queues.has(name))?.name
   }
 
   #mayShare(footprint: Footprint, runMs: number): boolean {

@@ -36,7 +36,16 @@ import {
   StepOutcome,
   transactionIdBytes,
 } from '../../../protocol/entries/commit-step.js'
-import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../protocol/keys/footprint.js'
+import {
+  type Access,
+  type Footprint,
+  isSum,
+  type KeyRead,
+  type KeyWrite,
+  type TextRange,
+  type Ticket,
+  withLockedSums,
+} from '../../../protocol/keys/footprint.js'
 import { indexPrefix } from '../../../protocol/keys/reserved-keys.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
 import type { StepResult, TransactionRequests } from './requests.js'
@@ -94,8 +103,8 @@ export class TwoPhaseCommit {
     ticket: Ticket | null,
     remaining: Remaining,
   ): Promise<Conflict | Committed> {
-    const { runtime, requests } = this.#options
-    const home = requests.shardOf((footprint.writes[0] ?? footprint.reads[0]!).name)
+    const { runtime } = this.#options
+    const home = this.#homeOf(footprint)
     for (let run: Run = { footprint, ticket, remaining, home, recoveryDelayMs, isHomeAlone: false }; ;) {
       const startMs = runtime.nowMs()
       const plan = this.#plan(run)
@@ -106,6 +115,8 @@ export class TwoPhaseCommit {
           return { revision, predicted: body && predictedRevisions(plan, body) }
         case StepOutcome.conflict:
           return { name: body && toLatin1(body) }
+        case StepOutcome.sumRefused:
+          return { name: toLatin1(body!), isSumRefused: true }
         case StepOutcome.aborted: {
           this.#generations.set(home, revision)
           const neededMs = Math.ceil(2 * (runtime.nowMs() - startMs))
@@ -122,6 +133,19 @@ export class TwoPhaseCommit {
           throw outcome === StepOutcome.leaseLost ? leaseLostError() : leaseFullError()
       }
     }
+  }
+
+  /** A counter is the home if there is one, because sums that are prepared would wait for each other's locks. */
+  #homeOf({ reads, writes }: Footprint): number {
+    return this.#options.requests.shardOf((writes.find(isSum) ?? writes[0] ?? reads[0]!).name)
+  }
+
+  /** Returns what the commit of a footprint needs. Only the sums in the home's group can pass other sums. */
+  accessOf(footprint: Footprint): Access {
+    if (!footprint.writes.some(isSum)) return footprint
+    const { requests } = this.#options
+    const homeGroup = requests.router.groupOf(this.#homeOf(footprint))
+    return withLockedSums(footprint, (name) => requests.router.groupOf(requests.shardOf(name)) !== homeGroup)
   }
 
   /** Registers each lease with the shards of its keys, so that the keys can be attached. */
