@@ -346,6 +346,25 @@ describe('sums in a cluster of two groups', () => {
       expect([counts.runs, await textIn(clients[0], counter)]).to.deep.equal([sums, `${1_000_000 + sums}`])
     }))
 
+  it('pass a waiting sum, unless they would lock its counter', () =>
+    withScene(async ({ clients: [kv], tags: [counter, other] }) => {
+      let requests: TransactionRequests
+      seams.replace(TransactionRequests, 'read', (read) => {
+        return function (key, options) {
+          requests = this
+          return read.call(this, key, options)
+        }
+      })
+      await kv.transaction((tx) => tx.get(counter))
+      const access = { reads: [], writes: [{ name: counter, isSum: true }], ranges: [] }
+      const head = { shards: [requests!.shardOf(counter)], ticket: { number: 1, owner: '\0'.repeat(16) } }
+      await requests!.reserve(1, { ...head, ...access, version: 1, holdMs: 5000 }, {})
+      const add = (...keys: string[]) => kv.transaction((tx) => keys.map((key) => tx.sum(key, 1)), { timeoutMs: 300 })
+      await add(counter, other)
+      const { code, message } = await failureOf(add(other, counter))
+      expect([code, message.includes(`"${counter}"`)]).to.deep.equal(['CONFLICT', true])
+    }))
+
   it('keep transactions on a hot key in shared commits, which predict no counter', () =>
     withScene(async ({ cluster: { runtime }, clients, tags: [tag], transact }) => {
       await clients[0].put(`${tag}sold`, '1000')
@@ -373,18 +392,5 @@ describe('sums in a cluster of two groups', () => {
           await transact(at, (tx) => tags.slice(0, at === 0 ? 2 : 1).map((key) => tx.sum(key, 1)))
       })
       expect([await textIn(clients[0], tags[0]), await textIn(clients[0], tags[1])]).to.deep.equal(['40', '10'])
-    }))
-
-  it('end with CONFLICT, which names the counter, while another transaction has priority', () =>
-    withScene(async ({ clients: [kv, other], tags: [counter] }) => {
-      let runs = 0
-      await other.transaction(async (tx) => {
-        await tx.count({ prefix: counter })
-        tx.put(counter, '7')
-        if (++runs === 1) return kv.increment(counter)
-        const error = await failureOf(kv.transaction((blocked) => blocked.sum(counter, 1), { timeoutMs: 300 }))
-        return expect([error.code, error.message.includes(`"${counter}"`)]).to.deep.equal(['CONFLICT', true])
-      })
-      expect([runs, await textIn(kv, counter)]).to.deep.equal([2, '7'])
     }))
 })
