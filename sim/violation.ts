@@ -8,6 +8,7 @@
 /** An invariant that a simulator checks. Only these can catch an injected bug. */
 export type Invariant =
   | `R${1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15 | 16 | 17 | 18 | 19 | 20 | 21 | 22 | 23}`
+  | `A${1 | 2 | 3 | 4 | 5}`
   | `B${1 | 2 | 3}`
   | `C${1 | 2 | 3 | 4 | 5 | 6}`
   | `D${1 | 2 | 3 | 4 | 10 | 11 | 12}`

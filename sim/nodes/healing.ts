@@ -9,6 +9,7 @@
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
  * - I1 to I3: Built indexes are guarded and agree with their values, also in a store that is restored from a backup.
+ * - A4, A5: Totals can be read, and equal a count from scratch, also in that restored store.
  * - Q8: The queue becomes empty, and its workers close.
  * - X6: Every transaction call ends, a new one commits, and no prepared part or commit record remains.
  *
@@ -42,6 +43,7 @@ import type { NodeBackups } from './clients/backups.js'
 import type { NodeIndexes } from './clients/indexes.js'
 import type { NodeLockers } from './clients/lockers.js'
 import type { NodeQueues } from './clients/queues.js'
+import type { NodeTotals } from './clients/totals.js'
 import type { NodeTransactions } from './clients/transactions.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
@@ -50,6 +52,7 @@ import { isKeyOfViews } from './index-plan.js'
 import { keyName, keyNumbers } from './keys.js'
 import { healthyNetwork, type SimulatedNetwork } from './network.js'
 import type { NodePlan } from './plan.js'
+import { examineRestored } from './restored-store.js'
 import { describeError, type SimulatedNode } from './simulated-node.js'
 import { listPrefix } from './transaction-plan.js'
 import type { World } from './world.js'
@@ -70,6 +73,7 @@ export interface HealingEnvironment {
   readonly lockers: NodeLockers
   readonly queues: NodeQueues | undefined
   readonly indexes: NodeIndexes | undefined
+  readonly totals: NodeTotals | undefined
   readonly history: History
   /** Returns the latest committed cluster map. */
   map(): ClusterMap
@@ -102,7 +106,7 @@ export class NodeHealing {
   }
 
   async run(): Promise<void> {
-    const { trace, nodes, checker, workload, backups, lockers, indexes, network } = this.#environment
+    const { trace, nodes, checker, workload, backups, lockers, totals } = this.#environment
     trace('-', 'heal')
     this.#clearFaults()
     // Nodes that were paused may only now discover that their disk has failed.
@@ -119,13 +123,14 @@ export class NodeHealing {
       )
     await this.#drainQueue()
     await this.#awaitIndexCalls()
+    await this.#awaitTotalsCalls()
     const { transactions = [], indexCalls = [] } = this.#environment.plan
-    if (transactions.length + indexCalls.length > 0) await this.#finishTransactions()
+    if (transactions.length + indexCalls.length > 0 || totals !== undefined) await this.#finishTransactions()
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#awaitPins()
     await this.#settleMoves()
     await this.#awaitExpiry()
-    await this.#examineIndexes()
+    await this.#examineViews()
     await this.#converge()
     if (this.#environment.damage.wasDamaged()) await this.#compare(['equal', 'repaired'])
     await this.#readAll('after healing')
@@ -146,7 +151,7 @@ export class NodeHealing {
     await this.#awaitWatchers('after all power failed')
     await this.#compare(['equal'])
     await this.#checkHealth()
-    if (backups.sample !== undefined) await indexes?.examineRestored(network, backups.sample)
+    await this.#examineRestoredViews()
     checker.reach('healed')
   }
 
@@ -281,16 +286,34 @@ export class NodeHealing {
       this.#fail('R18', `${indexes.pending} calls on views are still pending long after their deadlines`)
   }
 
-  async #examineIndexes(): Promise<void> {
-    const { indexes, plan } = this.#environment
-    if (indexes === undefined) return
+  async #awaitTotalsCalls(): Promise<void> {
+    const { totals } = this.#environment
+    if (totals === undefined) return
+    // The call's own timeout comes first, because its error gives the reasons.
+    totals.finish({ timeoutMs: this.#timeLimitUs / 2000 })
+    if (!(await this.#eventually(() => totals.pending === 0)))
+      this.#fail('A4', `${totals.pending} writers and readers of totals are still pending long after their deadlines`)
+  }
+
+  async #examineViews(): Promise<void> {
+    const { indexes, totals, plan } = this.#environment
+    if (indexes === undefined && totals === undefined) return
     const nodes = this.#servingNodes()
     const wait = { timeoutMs: this.#timeLimitUs / 1000 }
-    await this.#runOnNode(nodes[plan.seed % nodes.length]!, 'a repair of the indexes', ({ kv }) =>
-      indexes.examine(kv, wait),
-    )
+    const node = nodes[plan.seed % nodes.length]!
+    if (indexes) await this.#runOnNode(node, 'a repair of the indexes', ({ kv }) => indexes.examine(kv, wait, 'healed'))
+    if (totals) await this.#runOnNode(node, 'a read of totals', (own) => totals.examine(own, wait, 'healed'), 'A4')
     await this.#awaitResolution()
     await this.#awaitExpiry()
+  }
+
+  async #examineRestoredViews(): Promise<void> {
+    const { indexes, totals, backups, network } = this.#environment
+    if (backups.sample === undefined || (indexes === undefined && totals === undefined)) return
+    await examineRestored(network, backups.sample, async (node) => {
+      await indexes?.examine(node.kv, {}, 'restored')
+      await totals?.examine(node, {}, 'restored')
+    })
   }
 
   async #finishTransactions(): Promise<void> {

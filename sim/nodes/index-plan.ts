@@ -1,16 +1,17 @@
 /** The part of a plan that writes views with indexes, with and without maintaining them, and builds and drops those. */
-import { indexPrefix } from '../../src/protocol/keys/reserved-keys.js'
+import { indexPrefix, totalsPrefix } from '../../src/protocol/keys/reserved-keys.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 
 /** These keys sort before those of the plain workload, so its scans do not see them. */
-const viewsPrefix = 'a-view'
+export const viewsPrefix = 'a-view'
 /** The first view spans all shards and has a unique index. The second has a tag, and an index that is not unique. */
 export const viewPrefixes = [`${viewsPrefix}-users/`, `${viewsPrefix}-{team}/`] as const
 export const keysPerView = 8
 /** Plain transactions also write one of the keys with this prefix, so that some need two phases. */
 export const besideViewsPrefix = `${viewsPrefix}-beside/`
 
-export const isKeyOfViews = (key: string): boolean => key.startsWith(viewsPrefix) || key.startsWith(indexPrefix)
+export const isKeyOfViews = (key: string): boolean =>
+  [viewsPrefix, indexPrefix, totalsPrefix].some((prefix) => key.startsWith(prefix))
 
 /** The releases of the application. `reformatted` has the results of `first`, and `changed` has others. */
 export type Release = 'first' | 'reformatted' | 'changed'
@@ -45,7 +46,7 @@ export interface IndexMix {
   readonly numbers: number
 }
 
-interface Shape {
+export interface WorkloadShape {
   readonly seed: number
   readonly clients: readonly number[]
   readonly faultyUs: number
@@ -58,7 +59,7 @@ export const everyIndexCall: readonly IndexCall[] = [
 ]
 
 /** Generates calls for a third of the runs. */
-export function randomIndexCalls(shape: Shape): IndexPlan {
+export function randomIndexCalls(shape: WorkloadShape): IndexPlan {
   const random = new SeededRandom(shape.seed, 'node index mix')
   if (!random.chance(1 / 3)) return {}
   return generateIndexCalls(shape, {
@@ -70,7 +71,10 @@ export function randomIndexCalls(shape: Shape): IndexPlan {
   })
 }
 
-export function generateIndexCalls({ seed, clients, faultyUs, electionTimeoutUs }: Shape, mix: IndexMix): IndexPlan {
+export function generateIndexCalls(
+  { seed, clients, faultyUs, electionTimeoutUs }: WorkloadShape,
+  mix: IndexMix,
+): IndexPlan {
   const random = new SeededRandom(seed, 'node index calls')
   const indexCalls = Array.from({ length: mix.count }, () => ({
     atUs: random.integer(0, faultyUs),

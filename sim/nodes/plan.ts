@@ -31,6 +31,7 @@ import { type QueuePlan, randomQueue } from './queue-plan.js'
 import { planRestartTrials, type RestartTrial } from './restart-plan.js'
 import { type RevertTrial, randomRevertTrials } from './revert-plan.js'
 import { randomStopTrials, type StopTrial } from './stop-plan.js'
+import { type TotalsPlan, withRandomTotals } from './totals-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
 import type { PlannedZones } from './zone-plan.js'
 
@@ -120,7 +121,7 @@ export interface PlannedTuning {
   readonly historyBytes: number
 }
 
-export interface NodePlan extends QueuePlan, IndexPlan {
+export interface NodePlan extends QueuePlan, IndexPlan, TotalsPlan {
   readonly seed: number
   readonly nodes: number
   readonly groups: number
@@ -213,7 +214,7 @@ export function generateNodePlan(seed: number): NodePlan {
   const shards = random.pick([4, 8, 16, 64])
   const ttlRandom = new SeededRandom(seed, 'node times to live')
   const transactions = randomTransactions(shape)
-  const plan: NodePlan = {
+  const withoutTotals: NodePlan = {
     seed,
     nodes,
     groups,
@@ -289,6 +290,7 @@ export function generateNodePlan(seed: number): NodePlan {
     comparisons: generateComparisons(shape),
     ...(new SeededRandom(seed, 'node background checks').chance(0.15) && { checkIntervalMs: 4000 }),
   }
+  const plan = withRandomTotals(withoutTotals, shape)
   const outages = new SeededRandom(seed, 'node outages')
   if (nodes >= 3 && outages.chance(0.1))
     return withOutages(
@@ -326,7 +328,7 @@ function withoutCopies(plan: NodePlan): NodePlan {
  * time to recover has a bound (checks/recovery.ts). It lacks the clients that hold back responses or kill processes.
  */
 export function withOutages(
-  { queue: _, indexCalls: _calls, ...plan }: NodePlan,
+  { queue: _, indexCalls: _calls, maintainers: _maintainers, ...plan }: NodePlan,
   kinds: readonly LinkFaultKind[],
 ): NodePlan {
   const random = new SeededRandom(plan.seed, 'outages')

@@ -63,6 +63,8 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('jobs')
   await minimise('queueControls')
   await minimise('indexCalls')
+  await minimise('totalsReaders')
+  await minimise('totalsWrites')
   await minimise('moves')
   await minimise('groupChanges')
   await minimise('comparisons')
@@ -99,6 +101,8 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
       | 'jobs'
       | 'queueControls'
       | 'indexCalls'
+      | 'totalsReaders'
+      | 'totalsWrites'
       | 'moves'
       | 'groupChanges'
       | 'comparisons'

@@ -35,6 +35,7 @@ import { MirrorReader } from './clients/mirrors.js'
 import { NodeMoves } from './clients/moves.js'
 import { NodeQueues } from './clients/queues.js'
 import { NodeSnapshots } from './clients/snapshots.js'
+import { NodeTotals } from './clients/totals.js'
 import { NodeTransactions } from './clients/transactions.js'
 import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
@@ -267,6 +268,7 @@ class NodeSimulation {
     const lockers = new NodeLockers(clients, this.seams)
     const queues = plan.queue && new NodeQueues(faultyClients, plan.queue, this.seams)
     const indexes = plan.indexCalls && new NodeIndexes(clients, this.seams)
+    const totals = plan.maintainers && new NodeTotals(faultyClients, this.seams)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)
     const recovery = plan.checksRecovery ? new RecoveryCheck(this, clients.violation) : null
@@ -287,6 +289,7 @@ class NodeSimulation {
     lockers.stop()
     queues?.stop()
     indexes?.stop()
+    totals?.stop()
     moves.stop()
     comparisons.stop()
     await new StopTrials(this, faults).run()
@@ -308,6 +311,7 @@ class NodeSimulation {
       lockers,
       queues,
       indexes,
+      totals,
       history: this.history,
       map: this.map,
       replicas: this.replicas,

@@ -17,6 +17,7 @@ import { generateQueue, type QueueMix } from '../queue-plan.js'
 import type { RestartTrial } from '../restart-plan.js'
 import { generateRevertTrials } from '../revert-plan.js'
 import { defaultStopMix, generateStopTrials, type StopMix } from '../stop-plan.js'
+import { generateTotals, type TotalsMix, usualTotalsWrites } from '../totals-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 import { withZones } from '../zone-plan.js'
 import { deposeBehindRelay } from './deposed-leader-plan.js'
@@ -43,6 +44,7 @@ interface Direction {
   readonly queue?: QueueMix
   readonly queueControls?: Partial<ControlMix>
   readonly indexes?: Partial<IndexMix>
+  readonly totals?: Partial<TotalsMix>
   readonly watches?: number
   readonly backups?: number
   readonly snapshots?: { readonly count: number; readonly prefix?: string; readonly isDisturbed?: boolean }
@@ -107,6 +109,17 @@ const oneRelease: IndexMix = {
   releases: ['first'],
   hasOldClient: false,
   numbers: 1000,
+}
+const steadyTotals: TotalsMix = {
+  writes: 100,
+  calls: usualTotalsWrites,
+  readers: 5,
+  stay: 1,
+  releases: ['first'],
+  keysPerStep: 3,
+  maxOperations: 10_000,
+  lateShare: 0,
+  faults: 0,
 }
 
 /** All jobs take the same time, and nothing but other jobs delays one. */
@@ -763,6 +776,48 @@ const directions = {
     tuning: shortLogs,
     indexes: { count: 60, calls: ['plain-put', 'plain-put', 'build', 'drop'] },
   },
+  /** Totals are dropped and built again beside busy writers, and the maintainers' writes arrive late. */
+  totalsBuilds: {
+    ...acrossGroups,
+    totals: { writes: 200, calls: [...usualTotalsWrites, ...usualTotalsWrites, 'drop'], stay: 2, lateShare: 0.1 },
+  },
+  /** Maintainers with two texts of one function are killed and paused, while shards move and backups are taken. */
+  totalsTakeovers: {
+    ...acrossGroups,
+    duration: 120,
+    faults: ['transfer'],
+    faultInterval: 10,
+    moves: 10,
+    backups: 1,
+    totals: {
+      calls: [...usualTotalsWrites, ...usualTotalsWrites, 'unreadable', 'clear'],
+      readers: 8,
+      releases: ['first', 'reformatted'],
+      maxOperations: 6,
+      lateShare: 0.2,
+      faults: 3,
+    },
+  },
+  /** Maintainers resign while their writes are on the way, and backups find the totals behind their view. */
+  totalsHandovers: {
+    ...acrossGroups,
+    duration: 20,
+    backups: 1,
+    totals: { readers: 16, stay: 0.25, lateShare: 0.3 },
+  },
+  /** A function that differs for a few values reads and maintains the totals beside the original one. */
+  totalsReleases: {
+    ...acrossGroups,
+    duration: 20,
+    totals: { readers: 10, stay: 0.6, releases: ['first', 'changed'] },
+  },
+  /** Nobody maintains the totals for longer than the history reaches back. */
+  totalsAbsences: {
+    ...acrossGroups,
+    duration: 30,
+    tuning: { historyBytes: 300, flushBytes: 300 },
+    totals: { readers: 8, stay: 0.1 },
+  },
 } as const satisfies Record<string, Direction>
 
 export type DirectedPlanName = keyof typeof directions
@@ -881,6 +936,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
     transactions: generateTransactions(shape, mix),
     ...(direction.queueControls ? withControls(shape, queue, { ...onlyGroups, ...direction.queueControls }) : queue),
     ...(direction.indexes && generateIndexCalls(shape, { ...oneRelease, ...direction.indexes })),
+    ...(direction.totals && generateTotals(shape, { ...steadyTotals, ...direction.totals })),
     watches: requests(direction.watches, () => ({
       atUs: 0,
       of: 'all' as const,

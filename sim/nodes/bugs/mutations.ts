@@ -52,6 +52,7 @@ import { oneStepMutations } from './one-step-mutations.js'
 import { placementMutations } from './placement-mutations.js'
 import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
+import { totalsMutations } from './totals-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
 import { zoneMutations } from './zone-mutations.js'
 
@@ -573,6 +574,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...zoneMutations,
   ...indexMutations,
   ...guardMutations,
+  ...totalsMutations,
   ...migrationMutations,
   ...damageMutations,
   ...transactionMutations,

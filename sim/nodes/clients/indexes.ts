@@ -20,16 +20,12 @@ import { rootOf } from '../../../src/view/indexes/index-layout.js'
 import type { Store } from '../../../src/view/store.js'
 import { IndexLedger, type Item, indexFunctions, mayLackEntry, readerOf, recordIn } from '../checks/index-ledger.js'
 import { besideViewsPrefix, keysPerView, type PlannedIndexCall, type Release, viewPrefixes } from '../index-plan.js'
-import type { SimulatedNetwork } from '../network.js'
 import type { Seams } from '../seams.js'
-import { SideMachine } from '../side-machine.js'
 import { describeError } from '../simulated-node.js'
 import type { SimulatedProcess } from '../world.js'
-import { piecesOf } from './backups.js'
 import type { MovesEnvironment } from './moves.js'
 
 const indexName = 'number'
-const restoreLimitUs = 120_000_000
 const faultCodes = ['OUTCOME_UNKNOWN', 'CLOSED']
 
 const isDoubtful = (item: Item): boolean => mayLackEntry(item, 'first') || mayLackEntry(item, 'changed')
@@ -170,7 +166,7 @@ export class NodeIndexes {
    * Checks a store in which nothing else runs. A built index refuses plain puts, and finds the values that nobody has
    * written past it. After a repair, it finds exactly the values that exist.
    */
-  async examine(kv: Store, wait: WaitOptions, store: 'healed' | 'restored' = 'healed'): Promise<void> {
+  async examine(kv: Store, wait: WaitOptions, store: 'healed' | 'restored'): Promise<void> {
     for (const [view, prefix] of viewPrefixes.entries()) {
       const catalog = await kv.get(fromLatin1(rootOf(prefix)), wait)
       const record = recordIn(catalog && toLatin1(catalog.value))
@@ -205,24 +201,5 @@ export class NodeIndexes {
         violation('I2', `In the ${store} store, a plain put of ${prefix}${key} gives ${JSON.stringify(outcome)}`)
     }
     checker.reach(`index-guarded-in-${store}-store`)
-  }
-
-  /** Restores a backup into a new cluster, which has other shards and groups, and examines that. */
-  async examineRestored(network: SimulatedNetwork, backup: readonly Uint8Array[]): Promise<void> {
-    const { world } = this.#environment
-    const machine = new SideMachine(network, 'restored', 'restored', 'side-restored')
-    machine.start({ bootstrap: { nodes: [{ id: machine.id, address: machine.address }], groups: 2, shards: 6 } })
-    // A restore warns of an implausible clock.
-    machine.process!.wallClockMs = () => Date.UTC(2030, 0) + world.nowUs / 1000
-    await world.runUntil(() => machine.node !== null || machine.error !== null, restoreLimitUs)
-    const { node, process, error } = machine
-    if (node === null) throw new Error('The store for the restore does not open', { cause: error })
-    const run = async () => {
-      await pause(process!, 0)
-      await node.ready()
-      await node.cluster.restore(() => piecesOf(backup), { keepExpired: true })
-      await this.examine(node.kv, {}, 'restored')
-    }
-    await world.settle(run(), restoreLimitUs, 'the restore of a backup with indexes').finally(() => machine.kill())
   }
 }

@@ -12,6 +12,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
+import { getOrCreate } from '../../../src/base/get-or-create.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
@@ -41,6 +42,8 @@ class Watcher {
   readonly #environment: WatchersEnvironment
   readonly #plan: PlannedWatch
   readonly #name: string
+  /** The shard of each key, which every event would otherwise compute again. */
+  readonly #shards = new Map<string, number>()
   #cursor: string | undefined
   /**
    * For each shard, the revision up to which all events were delivered. Null until the first starting position is
@@ -138,7 +141,7 @@ class Watcher {
     const missing: [string, KnownWrite][] = []
     for (const [key, writes] of checker.writes) {
       if (!this.#isInRange(key)) continue
-      if (shardOf(fromLatin1(key), plan.shards) !== shard) continue
+      if (getOrCreate(this.#shards, key, () => shardOf(fromLatin1(key), plan.shards)) !== shard) continue
       for (const write of writes) if (write.revision > after && write.revision <= upTo) missing.push([key, write])
     }
     return missing

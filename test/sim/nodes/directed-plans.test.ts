@@ -18,12 +18,19 @@ const queueSituations = [
   ['completingJobs', ['job-transaction-refused', 'job-followed-in-group', 'job-deferred']],
   ['schedules', ['job-missed-with-all', 'job-missed-with-latest', 'job-skipped']],
 ] as const
+const totalsSituations = [
+  ['totalsBuilds', ['totals-built-in-pages', 'totals-TOTALS_DROPPED', 'totals-read-after-healing']],
+  ['totalsTakeovers', ['totals-function-replaced', 'totals-write-divided', 'totals-TOTALS_STOPPED']],
+  ['totalsHandovers', ['totals-get', 'totals-scan', 'totals-stale-get', 'totals-counted-in-restored-store']],
+  ['totalsReleases', ['totals-TOTALS_MISMATCH']],
+  ['totalsAbsences', ['totals-rebuilt', 'totals-counted-in-healed-store']],
+] as const
 const withOwnTest: readonly string[] = [
   'corruptLeaders',
   'lists',
   'counters',
   'indexReleases',
-  ...[...stopSituations, ...queueSituations].map(([name]) => name),
+  ...[...stopSituations, ...queueSituations, ...totalsSituations].map(([name]) => name),
 ]
 
 /** Runs seeds of a plan until they have reached all the states. */
@@ -54,7 +61,7 @@ describe('the node simulator with a directed plan and no bug', function () {
     it(`gets both answers from checkStop in ${name}`, () =>
       expectReached(name, [`stop-safe-with-${situation}`, `stop-unsafe-with-${situation}`]))
 
-  for (const [name, states] of queueSituations)
+  for (const [name, states] of [...queueSituations, ...totalsSituations])
     it(`finds no violation in ${name}, and reaches its situations`, () => expectReached(name, states))
 
   it('finds every value in a repaired index after 0.4.0 and other functions have written', async () => {
