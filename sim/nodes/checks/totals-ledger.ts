@@ -33,11 +33,13 @@ type TotalsOf = (order: Order) => readonly [Group, Amounts] | null
 const usualTotalsOf: TotalsOf = ({ id, group, items }) =>
   group === null ? null : [['group', group], { items, cents: 2n ** 60n + BigInt(id), [`#${id}`]: 1 }]
 
+const isChanged = ({ id }: Order): boolean => id % 16 === 0
+
 export const totalsFunctions: Record<Release, TotalsOf> = {
   first: usualTotalsOf,
   reformatted: (order) => usualTotalsOf(order),
   // It often agrees on all present values, and may then take over.
-  changed: (order) => usualTotalsOf(order.id % 16 === 0 ? { ...order, items: order.items + 1 } : order),
+  changed: (order) => usualTotalsOf(isChanged(order) ? { ...order, items: order.items + 1 } : order),
 }
 
 export const isUnreadable = ({ items }: Order): boolean => !Number.isInteger(items)
@@ -113,9 +115,12 @@ export class TotalsLedger {
         invariant,
         `the ${read.release} function reads ${describeSums(sums)} for group ${group}, ${problem}`,
       )
-    const expected = sumsOf(histories.values().flatMap(countedIn), group, read.release)
-    // A stale read does not compare functions.
-    const comparable = (each: Amounts | undefined) => (read.isStale ? each && { ...each, items: 0 } : each)
+    const all = [...histories.values().flatMap(countedIn)]
+    const expected = sumsOf(all, group, read.release)
+    // A read compares its function with the maintainer's only for the values that exist from its start to its end.
+    const isLasting = (order: Order) => !read.isStale && [read.before, histories].every((each) => hasNow(each, order))
+    const mayDiffer = all.some((order) => isChanged(order) && !isLasting(order))
+    const comparable = (each: Amounts | undefined) => (mayDiffer ? each && { ...each, items: 0 } : each)
     if (!isDeepStrictEqual(comparable(sums), comparable(expected)))
       return fail('A2', `but these values add up to ${describeSums(expected)}`)
     const required = read.acknowledged.map(({ key }) => this.#partOf(key, read.isWhole))
@@ -178,6 +183,9 @@ export class TotalsLedger {
 }
 
 const emptyState: State = { revision: 0, orders: [] }
+
+const hasNow = (histories: Histories, { id }: Order): boolean =>
+  histories.values().some((states) => states.at(-1)!.orders.some((order) => order.id === id))
 
 function statesOf(effects: readonly Effect[]): State[] {
   const values = new Map<string, Order>()
