@@ -90,7 +90,7 @@ export interface Keys {
 export interface Transactions {
   /** `kv.transaction` */
   runTransaction: q.TransactionOptions
-  /** `tx.put` and `increment` */
+  /** `tx.put`, `increment` and `sum` */
   transactionPut: q.LifetimeOptions
   /** `tx.scan`, `keys` and `count` */
   transactionScan: q.TransactionScanOptions

@@ -83,7 +83,7 @@ export interface Totals<Group, Added> extends AsyncDisposable {
    * Resolves to the sums of a group, or to undefined if it has no value.
    *
    * @example
-   * const orders = kv.view<{ customer: string; cents: number }>('orders/')
+   * const orders = store.kv.view<{ customer: string; cents: number }>('orders/')
    * await using spending = await store.totals(orders, 'spending', (order) => [order.customer, { cents: order.cents }])
    * await orders.put('1', { customer: 'ada', cents: 4200 })
    * console.log(await spending.get('ada')) // { cents: 4200 }
@@ -94,8 +94,9 @@ export interface Totals<Group, Added> extends AsyncDisposable {
    * found it when the scan began, but together they show no single point in time.
    *
    * @example
-   * await using cities = await store.totals(users, 'cities', (user) => [user.city, { users: 1 }])
-   * for await (const { key, value } of cities.scan({ prefix: 'London' })) console.log(key, value.users)
+   * const people = store.kv.view<{ city: string }>('people/')
+   * await using cities = await store.totals(people, 'cities', ({ city }) => [city, { people: 1 }])
+   * for await (const { key, value } of cities.scan({ prefix: 'London' })) console.log(key, value.people)
    */
   scan(options?: TotalsScanOptions<Group>): AsyncGenerator<TotalsEntry<Group, Added>, void, void>
   /**
@@ -103,7 +104,8 @@ export interface Totals<Group, Added> extends AsyncDisposable {
    * is corrupt, or belongs to other totals, or another range or order.
    *
    * @example
-   * await using cities = await store.totals(users, 'cities', (user) => [user.city, { users: 1 }])
+   * const people = store.kv.view<{ city: string }>('people/')
+   * await using cities = await store.totals(people, 'cities', ({ city }) => [city, { people: 1 }])
    * const { entries, next } = await cities.page({ limit: 20 })
    */
   page(options?: PageOptions<Group> & TotalsReadOptions): Promise<Page<TotalsEntry<Group, Added>>>
@@ -111,7 +113,8 @@ export interface Totals<Group, Added> extends AsyncDisposable {
    * Reads the state of the totals, and measures their lag. It does not wait for them to catch up.
    *
    * @example
-   * await using cities = await store.totals(users, 'cities', (user) => [user.city, { users: 1 }])
+   * const people = store.kv.view<{ city: string }>('people/')
+   * await using cities = await store.totals(people, 'cities', ({ city }) => [city, { people: 1 }])
    * console.log((await cities.status()).state) // ready
    */
   status(options?: WaitOptions): Promise<TotalsStatus>

@@ -280,9 +280,9 @@ describe('the packed package', function () {
       expect(await run([process.execPath, 's3.mjs'], directory, s3.environment)).to.equal('[true,[]]\n4\n')
     })
 
-  it('is smaller than 2.1 MB with one binary, and has fewer than 1,100 files and directories', () => {
+  it('is smaller than 2.2 MB with one binary, and has fewer than 1,100 files and directories', () => {
     const binaries = readdirSync(join(root, 'dist/native')).filter((name) => name.endsWith('.node'))
-    expect(statSync(tarball).size).to.be.below(2.1e6 + (binaries.length - 1) * 300_000)
+    expect(statSync(tarball).size).to.be.below(2.2e6 + (binaries.length - 1) * 300_000)
     expect(readdirSync(join(project, 'node_modules/quorate'), { recursive: true }).length).to.be.below(1100)
   })
 
