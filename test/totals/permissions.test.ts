@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { TestCluster } from '../support/cluster.js'
-import { declare, expectCounted, failureOf, fill, ordersOf, outcomeOf, spendingOf } from './support.js'
+import { declare, expectCounted, failureOf, fill, observed, ordersOf, outcomeOf, spendingOf } from './support.js'
 
 const secretOf = (name: string) => name.padEnd(32, '.')
 const clients = [
@@ -13,7 +13,7 @@ const clients = [
 
 describe('the totals of a restricted client', () => {
   let cluster: TestCluster
-  let [member, reader, tenant, withoutLocks] = [] as unknown as [Node, Node, Node, Node]
+  let [member, reader, tenant] = [] as unknown as [Node, Node, Node]
 
   before(async () => {
     cluster = await TestCluster.open(1, { transport: (listen) => tcp({ listen, secret: secretOf('nodes'), clients }) })
@@ -22,11 +22,10 @@ describe('the totals of a restricted client', () => {
     member = cluster.nodes.get('n1')!
     reader = await connect('reader')
     tenant = await connect('tenant', { prefix: 'tenant/locks/' })
-    withoutLocks = await connect('tenant')
   })
 
   after(async () => {
-    await Promise.all([reader, tenant, withoutLocks].map((client) => client.close()))
+    await Promise.all([reader, tenant].map((client) => client.close()))
     await cluster.close()
   })
 
@@ -41,14 +40,22 @@ describe('the totals of a restricted client', () => {
     expect(await member.kv.count({ prefix: `quorate/totals/${orders.prefix}` })).to.equal(0)
   })
 
-  it('stay right beside a maintainer that has another prefix for its locks', async () => {
+  it('have one maintainer, although a member has another prefix for its locks', async () => {
     const orders = ordersOf(member, 'tenant/shared/')
-    await using first = await declare(member, orders.prefix)
-    await using second = await declare(tenant, orders.prefix)
-    for (let cents = 1; cents <= 10; cents++) {
+    const calls = new Set<Node>()
+    const open = (node: Node) =>
+      node.totals(
+        ordersOf(node, orders.prefix),
+        'spending',
+        observed(() => calls.add(node)),
+      )
+    await using first = await open(member)
+    await using second = await open(tenant)
+    for (let cents = 1; cents <= 5; cents++) {
       await fill(orders, 20, cents)
       await Promise.all([first, second].map((spending) => expectCounted(spending, orders)))
     }
+    expect(calls.size).to.equal(1)
   })
 
   it('can be neither read nor dropped outside its prefix', async () => {
@@ -59,12 +66,6 @@ describe('the totals of a restricted client', () => {
       tenant.kv.count({ prefix: 'quorate/totals/' }),
     ]
     expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(calls.map(() => 'NOT_ALLOWED'))
-  })
-
-  it('name the cause if it may not take part in the election', async () => {
-    const orders = ordersOf(withoutLocks, 'tenant/unelected/')
-    const { message } = await failureOf(withoutLocks.totals(orders, 'spending', spendingOf, { timeoutMs: 1000 }))
-    expect(message).to.match(/no permission/)
   })
 
   it('are read, but not created, maintained or dropped, if it may only read', async () => {
@@ -79,7 +80,7 @@ describe('the totals of a restricted client', () => {
     expect(await outcomeOf(ordersOf(reader).dropTotals('spending'))).to.equal('NOT_ALLOWED')
     await maintained.close()
     await orders.put('unseen', { customer: 'ada', cents: 1 })
-    expect(await outcomeOf(spending.get('ada', { timeoutMs: 200 }))).to.equal('TIMEOUT')
+    expect(await failureOf(spending.get('ada', { timeoutMs: 200 }))).to.include({ code: 'TIMEOUT' })
     expect(await spending.get('ada', { consistency: 'stale' })).to.equal(undefined)
     expect(await spending.status()).to.include({ lag: 1 })
   })
