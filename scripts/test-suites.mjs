@@ -63,6 +63,11 @@ const simulated = [
   'shard/client/overload',
   'node/silence/opening',
   'node/silence/waiters',
+  'totals/functions',
+  'totals/maintainer',
+  'totals/model',
+  'totals/reads',
+  'totals/removal',
 ]
 
 /** Files that use threads, sockets, native addons or processes. They belong to the quick suite whatever they cost. */
