@@ -55,8 +55,10 @@ export function contributionOf({ format, totalsOf }: Mapping, entry: Pick<KeyVal
     const value = synchronous(format.decodeValue(entry.key, entry.value), "the codec's `decode`")
     const result = synchronous(takesKey(totalsOf) ? totalsOf(value, key) : totalsOf(value), 'the function')
     if (result == null) return { checksum, kind: 'omitted' }
-    if (!Array.isArray(result) || result.length !== 2)
-      throw new TypeError(`Expected the function to return [group, amounts] or null, got ${describe(result)}`)
+    if (!Array.isArray(result) || result.length !== 2) {
+      const got = Array.isArray(result) ? `an array of length ${result.length}` : describe(result)
+      throw new TypeError(`Expected the function to return [group, amounts] or null, got ${got}`)
+    }
     const [group, amounts] = result as [unknown, unknown]
     const isList = Array.isArray(group)
     return { checksum, kind: 'counted', group: encodeGroup(group), isList, amounts: amountsOf(amounts) }

@@ -5,7 +5,7 @@ import type { Runtime } from '../base/runtime.js'
 import { ownWatch } from '../base/store-work.js'
 import type { DecodingWatch, KeyValue, KV, WatchOptions } from '../kv/kv.js'
 import { describeTotals, generationLength, parseTotalsRecord, type TotalsRecord } from '../view/stored-totals.js'
-import type { Mapping } from './contribution.js'
+import { type Contribution, contributionOf, type Mapping } from './contribution.js'
 
 export interface Definition extends Mapping {
   readonly kv: KV
@@ -51,3 +51,13 @@ export const watchOwn = (kv: KV, options: WatchOptions): DecodingWatch => ownWat
 /** Whether an error says that no watch can continue from a cursor. That of a restored store is another store's. */
 export const isHistoryGone = (error: unknown): boolean =>
   error instanceof CompactedError || (error instanceof InvalidArgumentError && error.code === 'BAD_CURSOR')
+
+/** Resolves to the result of this process's function for the current value of a key, or to null if the key is gone. */
+export async function tryAgain(
+  definition: Definition,
+  name: string,
+  signal: AbortSignal,
+): Promise<Contribution | null> {
+  const entry = await definition.kv.get(fromLatin1(definition.format.encodedPrefix + name), { signal })
+  return entry === undefined ? null : contributionOf(definition, entry)
+}

@@ -1,5 +1,5 @@
 /**
- * Compares a process's function with the stored contributions of a function that has another text.
+ * Compares a process's function with the stored contributions of a function that may differ.
  *
  * Invariants:
  * 1. Only results for the same bytes are compared, so a check needs neither a maintainer nor a snapshot.
@@ -9,7 +9,7 @@
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { RefusedError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
-import type { KeyValue, WatchChange } from '../kv/kv.js'
+import type { KeyValue, WaitOptions, WatchChange } from '../kv/kv.js'
 import { chunksOf, forEachChunk } from '../view/chunks.js'
 import { KeyKind, totalsBaseOf } from '../view/stored-totals.js'
 import {
@@ -30,23 +30,23 @@ const keysPerChunk = 1000
 export interface CheckOptions {
   readonly definition: Definition
   readonly generation: string
-  readonly signal: AbortSignal
-  readonly onProgress: () => void
+  readonly wait: WaitOptions
+  readonly onProgress?: () => void
 }
 
 /**
- * Checks the values of the view that are counted, and resolves to whether none has failed. Rejects with RefusedError
- * `TOTALS_MISMATCH`.
+ * Checks the values of the view that are counted, or the first `limit` of them, and resolves to whether none has failed.
+ * Rejects with RefusedError `TOTALS_MISMATCH`.
  */
-export async function checkAllValues(options: CheckOptions): Promise<boolean> {
-  const { definition, signal } = options
+export async function checkValues(options: CheckOptions, limit?: number): Promise<boolean> {
+  const { definition, wait } = options
   let isComplete = true
   const check = async (entry: KeyValue) => {
     const stored = await readContribution(options, entry.key)
     if (stored?.kind === 'failed') isComplete = false
     else if (stored !== undefined) compare(definition, entry.key, stored, contributionOf(definition, entry))
   }
-  const entries = definition.kv.scan({ prefix: definition.format.prefix, signal })
+  const entries = definition.kv.scan({ ...wait, prefix: definition.format.prefix, limit })
   const chunks = chunksOf(entries, bytesPerChunk, ({ value }) => value.length + entryOverheadBytes)
   await forEachChunk(chunks, (chunk) => Promise.all(chunk.map(check)))
   return isComplete
@@ -98,10 +98,10 @@ export class UncheckedChanges {
 }
 
 async function readContribution(options: CheckOptions, key: Uint8Array): Promise<Contribution | undefined> {
-  const { definition, generation, signal, onProgress } = options
+  const { definition, generation, wait, onProgress } = options
   const base = totalsBaseOf(definition.root, generation, KeyKind.contribution)
-  const found = await definition.kv.get(fromLatin1(base + slotOf(relativeNameOf(definition, key))), { signal })
-  onProgress()
+  const found = await definition.kv.get(fromLatin1(base + slotOf(relativeNameOf(definition, key))), wait)
+  onProgress?.()
   return found && decodeContribution(found.value)
 }
 
@@ -110,6 +110,6 @@ function compare(definition: Definition, key: Uint8Array, stored: Contribution, 
   const difference = own.kind === 'failed' ? `fails (${own.reason})` : 'returns something else'
   throw new RefusedError(
     'TOTALS_MISMATCH',
-    `The ${subjectOf(definition)} were built with another function: for the key ${describeSource(definition, key)}, this one ${difference}. Give the totals a new name, or call \`view.dropTotals(${JSON.stringify(definition.name)})\` first`,
+    `The ${subjectOf(definition)} have been counted with another function: for the key ${describeSource(definition, key)}, this one ${difference}. Give the totals a new name, or call \`view.dropTotals(${JSON.stringify(definition.name)})\` first`,
   )
 }

@@ -13,9 +13,8 @@ import { backoff, retry } from '../base/retry.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
 import { decodeParts, typeOfPart } from '../view/key-parts.js'
 import { encodeFailure, KeyKind, type TotalsRecord, totalsBaseOf } from '../view/stored-totals.js'
-import { type Contribution, decodeContribution, encodeContribution, slotOf } from './contribution.js'
+import { type Contribution, decodeContribution, encodeContribution, maxAmounts, slotOf } from './contribution.js'
 import { type Definition, ownRecordOf, randomId, recordKeyOf } from './definition.js'
-import { tooManySums } from './failures.js'
 import { GroupSums } from './group-sums.js'
 
 /** The new contribution of a key, or null if the key is gone. `name` lacks the view's prefix. */
@@ -142,6 +141,9 @@ export class Ledger {
     return { counts: { values, failures, shapes: [...shapes] }, operations }
   }
 }
+
+/** The only failure that does not come from the function and the value alone. */
+const tooManySums = `Its group would have more than ${maxAmounts} sums: make the varying name a part of the group`
 
 /** Adds a contribution to its group, and returns it, or the failure that takes its place. */
 function addTo(groups: ReadonlyMap<string, GroupSums>, contribution: Contribution): Contribution {

@@ -18,23 +18,14 @@ import { linkSignals } from '../base/signals.js'
 import { pause, Waiters } from '../base/waiting.js'
 import { warnOnce } from '../base/warn-once.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
-import { decodeCursor } from '../shard/client/watch-cursor.js'
 import { chunksOf } from '../view/chunks.js'
 import { type Failure, failuresOf, requestKeyOf, sweepTotals, type TotalsRecord } from '../view/stored-totals.js'
+import { Bookmarks } from './bookmarks.js'
 import { contributionOf, relativeNameOf } from './contribution.js'
-import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, watchOwn } from './definition.js'
-import { tryAgain } from './failures.js'
+import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, tryAgain, watchOwn } from './definition.js'
 import { type Change, Ledger, type Step, superseded } from './ledger.js'
 
 const retriesPerStep = 100
-/**
- * Writes to other keys push the saved cursor out of the history, and a successor would then have to build again. So it is
- * saved when the view's shards have advanced far enough. These writes advance the shards too, so they are rarer if there
- * are many totals, which would otherwise keep each other writing in an idle store.
- */
-function bookmarkSpacing(declared: number): { readonly revisions: number; readonly intervalMs: number } {
-  return { revisions: Math.max(100, 30 * declared), intervalMs: Math.max(1000, 100 * declared) }
-}
 
 /** Rejects with RefusedError `TOTALS_MISMATCH` unless the process's function agrees with the stored contributions. */
 export type ConfirmFunction = (record: TotalsRecord, signal: AbortSignal) => Promise<void>
@@ -190,10 +181,11 @@ class Maintainer {
   }
 
   async #applyChanges(watch: DecodingWatch): Promise<never> {
-    const { runtime, countDeclared } = this.#definition
+    const { runtime } = this.#definition
     const ledger = this.#ledger
     let sync: { isDone: boolean } | undefined
-    for (let checkedMs = runtime.nowMs(); ;) {
+    const bookmarks = new Bookmarks(this.#definition, this.#signal, this.#wake)
+    for (;;) {
       if (sync === undefined && this.#isRequested) {
         this.#isRequested = false
         await this.#retryFailures()
@@ -204,19 +196,13 @@ class Maintainer {
       const { phase, generation, served } = ledger.record
       if (sync === undefined && phase !== 'current') sync = this.#startSync(watch)
       const hasCaughtUp = sync?.isDone === true && events.length < this.#ledger.keysPerStep
-      const spacing = bookmarkSpacing(countDeclared())
-      const isCheckDue = runtime.nowMs() >= checkedMs + spacing.intervalMs
-      if (isCheckDue) checkedMs = runtime.nowMs()
-      const isBookmarkDue = isCheckDue && distance(ledger.record.cursor!, watch.cursor) >= spacing.revisions
-      if (events.length > 0 || hasCaughtUp || isBookmarkDue) {
+      if (events.length > 0 || hasCaughtUp || bookmarks.isDue(ledger.record, watch)) {
         const { cursor } = watch
         const fields = hasCaughtUp ? ({ cursor, phase: 'current', served: generation } as const) : { cursor, phase }
         await ledger.apply({ changes: this.#changesOf(events), fields, fieldsUpTo: () => this.#unsettled() })
         if (hasCaughtUp) sync = undefined
         if (hasCaughtUp && served !== null && served !== generation) this.#sweep()
-      } else if (!this.#hasNews)
-        // A test that moves a manual clock by days must not pay for a timer each second.
-        await this.#waiters.wait(runtime, runtime.isManual ? Number.POSITIVE_INFINITY : spacing.intervalMs)
+      } else if (!this.#hasNews) await this.#waiters.wait(runtime, bookmarks.intervalMs)
     }
   }
 
@@ -262,14 +248,4 @@ class Maintainer {
       contribution: event.type === 'put' ? contributionOf(definition, event) : null,
     }))
   }
-}
-
-/** Returns the number of revisions between two cursors. */
-function distance(saved: string, cursor: string): number {
-  if (cursor === saved) return 0
-  const sumOf = (text: string) =>
-    decodeCursor(text)
-      .positions.values()
-      .reduce((sum, revision) => sum + revision, 0)
-  return sumOf(cursor) - sumOf(saved)
 }

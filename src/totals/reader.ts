@@ -24,9 +24,17 @@ import {
   totalsBaseOf,
 } from '../view/stored-totals.js'
 import { describeSource } from './contribution.js'
-import { type Definition, isHistoryGone, ownRecordOf, recordKeyOf, subjectOf, watchOwn } from './definition.js'
-import { tooManySums, tryAgain } from './failures.js'
-import { checkAllValues } from './function-check.js'
+import {
+  type Definition,
+  isHistoryGone,
+  ownRecordOf,
+  recordKeyOf,
+  subjectOf,
+  tryAgain,
+  watchOwn,
+} from './definition.js'
+import { checkValues } from './function-check.js'
+import { GroupSums } from './group-sums.js'
 import { type Goal, hasReached, Tracker } from './tracker.js'
 
 /** One call. Its signal also carries its deadline. */
@@ -119,7 +127,7 @@ export class TotalsReader {
       const tracker = this.#tracker?.suits(record) && this.#tracker.isAuditing ? this.#tracker : this.#track(record)
       if (await unlessAborted(tracker.sync(), signal)) return unlessAborted(tracker.audit(), signal)
     }
-    await checkAllValues({ definition, generation: record.served, signal, onProgress: this.#onProgress })
+    await checkValues({ definition, generation: record.served, wait: { signal }, onProgress: this.#onProgress })
   }
 
   readonly #onProgress = (): void => void this.progress++
@@ -230,7 +238,9 @@ export class TotalsReader {
     const failure = await this.#firstFailure(record, read)
     if (failure === undefined) return
     const own = await tryAgain(this.#definition, failure.name, read.signal)
-    if (own?.kind === 'failed' || failure.reason === tooManySums) throw this.#stopped(record, failure)
+    const group = own?.kind === 'counted' ? await this.#fetch(own.group, read.signal) : undefined
+    const hasRoom = own?.kind !== 'counted' || new GroupSums(group!.entry?.value).hasRoomFor(own)
+    if (own?.kind === 'failed' || !hasRoom) throw this.#stopped(record, failure)
     this.#request()
     read.awaited = `they ${this.#describeFailure(record, failure)}. This process's function does not fail there, but another process maintains them`
     await this.#nextChange(changes, read)

@@ -23,7 +23,8 @@ export async function statusOfTotals(kv: KV, record: TotalsRecord, wait: WaitOpt
   return { ...stateOfTotals(record), lag: isBuilt(record) ? await lagOf(kv, record, wait) : null }
 }
 
-async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: WaitOptions): Promise<number | null> {
+/** Resolves to null if the history no longer reaches back to the record's cursor. */
+export async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: WaitOptions): Promise<number | null> {
   const timeoutMs = wait.timeoutMs ?? workOf(kv).requestTimeoutMs
   const failure = `The lag of the ${describeTotals(view, name)} was not measured`
   const { signal, release } = signalOf({ ...wait, timeoutMs }, runtimeOf(kv), failure)

@@ -7,6 +7,7 @@
  * 2. Of the functions that this store has declared for the same totals, only the latest takes part. An earlier one
  *    would otherwise keep a corrected one from ever being elected.
  */
+import { isAsyncFunction } from 'node:util/types'
 import { fromLatin1 } from '../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
@@ -25,8 +26,12 @@ import { digestOf } from '../view/user-functions.js'
 import { maxGroupBytes } from './contribution.js'
 import { Declaration, electionTtlMs } from './declaration.js'
 import { type Definition, newBuild, randomId } from './definition.js'
+import { checkValues } from './function-check.js'
 import { TotalsHandle } from './handle.js'
 import type { Totals } from './types.js'
+
+/** A closure, a helper or a schema can change while the function's text stays the same, so some values are always checked. */
+const sampledValues = 100
 
 export class StoreTotals {
   readonly #kv: KV
@@ -52,8 +57,11 @@ export class StoreTotals {
     const declared = this.#check(view, name, totalsOf)
     this.#closed.signal.throwIfAborted()
     const record = await this.#openRecord(declared, options)
+    const definition = { ...declared, id: record.id }
+    if (record.served !== null)
+      await checkValues({ definition, generation: record.served, wait: options }, sampledValues)
     this.#closed.signal.throwIfAborted()
-    const declaration = this.#declare({ ...declared, id: record.id }, record)
+    const declaration = this.#declare(definition, record)
     declaration.users++
     const handle = new TotalsHandle<Group, Added>(declaration, () => {
       if (--declaration.users === 0) declaration.end(new ClosedError('The totals are closed'))
@@ -81,6 +89,8 @@ export class StoreTotals {
       )
     checkArgument('name', name, string)
     checkArgument('totalsOf', totalsOf, callback)
+    if (isAsyncFunction(totalsOf))
+      throw new InvalidArgumentError('Expected `totalsOf` to be synchronous, got an async function')
     if (name === '' || !name.isWellFormed())
       throw new InvalidArgumentError(`Expected \`name\` to be a non-empty, well-formed string, got ${describe(name)}`)
     const { format } = declaration

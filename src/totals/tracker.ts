@@ -13,7 +13,7 @@ import { shardOf } from '../protocol/keys/sharding.js'
 import { decodeCursor } from '../shard/client/watch-cursor.js'
 import type { TotalsRecord } from '../view/stored-totals.js'
 import { type Definition, watchOwn } from './definition.js'
-import { type CheckOptions, checkAllValues, UncheckedChanges } from './function-check.js'
+import { type CheckOptions, checkValues, UncheckedChanges } from './function-check.js'
 
 /** The revision of the last write to the view, by shard. */
 export type Goal = ReadonlyMap<number, number>
@@ -60,7 +60,7 @@ export class Tracker {
     const { kv, format, digest } = definition
     this.cursor = record.cursor!
     this.#stop = linkSignals([signal])
-    this.#check = { definition, generation: record.generation, signal, onProgress }
+    this.#check = { definition, generation: record.generation, wait: { signal }, onProgress }
     if (record.function !== digest) this.#unchecked = new UncheckedChanges(this.#check)
     try {
       const { shards } = decodeCursor(this.cursor)
@@ -105,7 +105,7 @@ export class Tracker {
 
   /** Compares the counted values with the process's function. Call it after a sync. Rejects with `TOTALS_MISMATCH`. */
   readonly audit = coalesced(async (): Promise<void> => {
-    if (this.#unchecked !== undefined) this.#hasCheckedAll ||= await checkAllValues(this.#check)
+    if (this.#unchecked !== undefined) this.#hasCheckedAll ||= await checkValues(this.#check)
     await this.#unchecked?.check(this.sync)
   })
 

@@ -146,7 +146,7 @@ describe('a function with another text', () => {
   const capped = (order: Order) => spendingOf({ ...order, cents: Math.min(order.cents, 1000) })
 
   everywhere('is accepted if its results are the same, and is then not checked again', async (site) => {
-    await fill(ordersOf(site.store), 20)
+    await fill(ordersOf(site.store), 200)
     await declare(site.store)
     let calls = 0
     for (const isChecked of [true, false]) {
@@ -159,7 +159,7 @@ describe('a function with another text', () => {
       )
       await orders.put('new', { customer: 'ada', cents: calls })
       await expectCounted(spending, orders)
-      expect(calls >= 20).to.equal(isChecked)
+      expect(calls >= 200).to.equal(isChecked)
       calls = 0
     }
   })
@@ -328,17 +328,32 @@ describe('a large sum', () => {
 })
 
 describe('a group with more than 256 sums', () => {
-  it('stops the totals until the value that adds another is deleted', () =>
-    inMemory(async ({ store }) => {
-      const orders = ordersOf(store)
-      await fill(orders, 256)
-      const sums = await store.totals(orders, 'wide', (_, key) => ['ada', { [key]: 1 }])
-      expect(Object.keys((await sums.get('ada'))!)).to.have.length(256)
-      await fill(orders, 257)
-      expect((await failureOf(sums.get('ada'))).message)
-        .to.include(keyAt(256))
-        .and.include('more than 256 sums')
-      await orders.delete(keyAt(256))
-      expect(Object.keys((await sums.get('ada'))!)).to.have.length(256)
+  for (const deleted of [0, 256])
+    it(`stops the totals until it has fewer, when value ${deleted} is deleted`, () =>
+      inMemory(async ({ store }) => {
+        const orders = ordersOf(store)
+        await fill(orders, 256)
+        const sums = await store.totals(orders, 'wide', (_, key) => ['ada', { [key]: 1 }])
+        expect(Object.keys((await sums.get('ada'))!)).to.have.length(256)
+        await fill(orders, 257)
+        expect((await failureOf(sums.get('ada'))).message)
+          .to.include(keyAt(256))
+          .and.include('more than 256 sums')
+        await orders.delete(keyAt(deleted))
+        expect(Object.keys((await sums.get('ada'))!)).to.have.length(256)
+      }))
+})
+
+describe('a function with the same text and other results', () => {
+  it('is refused when it is declared, and leaves the first one working', () =>
+    inMemory(async (site) => {
+      const times = (factor: number) => () => ['ada', { cents: factor }] as const
+      await fill(ordersOf(site.store), 3)
+      const first = await site.store.totals(ordersOf(site.store), 'scaled', times(1))
+      for (const store of [site.store, await site.connect()]) {
+        expect((await failureOf(store.totals(ordersOf(store), 'scaled', times(2)))).code).to.equal('TOTALS_MISMATCH')
+        await store.totals(ordersOf(store), 'scaled', times(1))
+      }
+      expect(await first.get('ada')).to.deep.equal({ cents: 3 })
     }))
 })

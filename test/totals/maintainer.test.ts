@@ -170,6 +170,8 @@ describe('the maintainer', () => {
         const first = await declareCounting(store).opened
         const successor = declareCounting(other)
         const second = await successor.opened
+        // It has checked some values.
+        successor.calls = 0
         await orders.put('before', { customer: 'ada', cents: 1 })
         await expectCounted(second, orders)
         expect(successor.calls).to.equal(0)
@@ -289,21 +291,26 @@ describe('a build', () => {
       expect(await outcomeOf(other.totals(ordersOf(other), 'stuck', cutOff, { timeoutMs: 2000 }))).to.equal('TIMEOUT')
     }, smallBatches))
 
-  it('is not needed after writes to other keys have replaced the whole history', () =>
-    onCluster(async (site) => {
-      const other = await site.connect()
-      await fill(ordersOf(other), 10)
-      await declareCounting(site.store).opened
-      const value = Buffer.alloc(10_000)
-      for (let round = 0; round < 20; round++) {
-        await Promise.all(Array.from({ length: 200 }, (_, at) => other.kv.put(`{other}${at}`, value)))
-        await site.sleep(500)
-      }
-      await site.restart()
-      const successor = declareCounting(site.store)
-      await expectCounted(await successor.opened, ordersOf(other))
-      expect(successor.calls).to.equal(0)
-    }))
+  for (const [writes, bytes] of [
+    [200, 10_000],
+    [3, 1_000_000],
+  ] as const)
+    it(`is not needed after writes of ${bytes} bytes to other keys have replaced the whole history`, () =>
+      onCluster(async (site) => {
+        const other = await site.connect()
+        await fill(ordersOf(other), 200)
+        await declareCounting(site.store).opened
+        const value = Buffer.alloc(bytes)
+        for (let round = 0; round < 20; round++) {
+          await Promise.all(Array.from({ length: writes }, (_, at) => other.kv.put(`{other}${at}`, value)))
+          await site.sleep(500)
+        }
+        await site.sleep(2000)
+        await site.restart()
+        const successor = declareCounting(site.store)
+        await expectCounted(await successor.opened, ordersOf(other))
+        expect(successor.calls, 'only the values that are always checked').to.equal(100)
+      }))
 })
 
 describe('an absence that is longer than the history', () => {

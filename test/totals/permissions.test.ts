@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { TestCluster } from '../support/cluster.js'
+import { until } from '../support/conditions.js'
 import { declare, expectCounted, failureOf, fill, observed, ordersOf, outcomeOf, spendingOf } from './support.js'
 
 const secretOf = (name: string) => name.padEnd(32, '.')
@@ -37,7 +38,8 @@ describe('the totals of a restricted client', () => {
     await expectCounted(spending, orders)
     expect(await spending.status()).to.include({ state: 'ready', values: 20, lag: 0 })
     await orders.destroy()
-    expect(await member.kv.count({ prefix: `quorate/totals/${orders.prefix}` })).to.equal(0)
+    // The maintainer releases its lock when it has noticed.
+    await until(async () => (await member.kv.count({ prefix: `quorate/totals/${orders.prefix}` })) === 0)
   })
 
   it('have one maintainer, although a member has another prefix for its locks', async () => {
@@ -51,6 +53,7 @@ describe('the totals of a restricted client', () => {
       )
     await using first = await open(member)
     await using second = await open(tenant)
+    calls.clear()
     for (let cents = 1; cents <= 5; cents++) {
       await fill(orders, 20, cents)
       await Promise.all([first, second].map((spending) => expectCounted(spending, orders)))

@@ -206,6 +206,7 @@ describe('the arguments of totals', () => {
         [/`name`/, ordersOf(store), ''],
         [/`name`/, ordersOf(store), '\ud800'],
         [/`totalsOf`/, ordersOf(store), 'name', 'customer'],
+        [/`totalsOf` to be synchronous/, ordersOf(store), 'name', async () => null],
         ...['', 'q', 'quorate/x/', 'a\0', 'a{}'].map((prefix): [RegExp, unknown] => [
           /cannot have totals/,
           ordersOf(store, prefix),

@@ -144,7 +144,7 @@ export class NodeTotals {
     const ttlMs = this.#environment.plan.maintainers!.leaseMs
     this.#seams.replace({ prototype: Object.getPrototypeOf(locks) as Locks }, 'acquire', (acquire) => {
       return function (name, options) {
-        return acquire.call(this, name, name.startsWith('totals ') ? { ...options, ttlMs } : options)
+        return acquire.call(this, name, name.includes('\0') ? { ...options, ttlMs } : options)
       }
     })
   }
