@@ -5,6 +5,7 @@
  * Invariant: a character is replaced by its JSON escape, so JSON text keeps its meaning.
  */
 import { isUtf8 } from 'node:buffer'
+import { fromLatin1, toLatin1 } from './bytes.js'
 
 /** C0 and C1 controls, DEL, the Unicode line separators, and the characters that change the direction of text. */
 const unsafe = /[\p{Cc}\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu
@@ -31,16 +32,25 @@ export function oneLine(text: string): string {
   return printable(lines.filter((line) => line !== '').join(' '))
 }
 
-/** The number of characters of a key that a message shows. */
-const maxShownLength = 200
+/** Divides Latin-1 text into runs of ASCII, candidates for one UTF-8 sequence, and single bytes. */
+const sequences = /[^\x80-\xff]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./g
 
-/** Formats a key for a message: quoted if it is UTF-8, and otherwise in hexadecimal. A long key is shortened. */
+/** Returns a JSON string in which \xNN stands for a byte that is not UTF-8. */
+export function quoteBytes(bytes: Uint8Array): string {
+  const escaped = toLatin1(bytes).replace(sequences, (found) => {
+    const sequence = fromLatin1(found)
+    if (!isUtf8(sequence)) return sequence.toString('hex').replace(/../g, '\\x$&')
+    return printable(JSON.stringify(sequence.toString())).slice(1, -1)
+  })
+  return `"${escaped}"`
+}
+
+/** The number of bytes of a key that a message shows. */
+const maxShownBytes = 200
+
+/** Formats a key for a message, as the commands take it with `--parts`. A long key is shortened. */
 export function printableKey(key: Uint8Array): string {
-  const isText = isUtf8(key)
-  const text = Buffer.from(key).toString(isText ? 'utf8' : 'hex')
-  const shown = text.slice(0, maxShownLength)
-  const rest = shown === text ? '' : `… (${key.length} bytes)`
-  return (isText ? printable(JSON.stringify(shown)) : `0x${shown}`) + rest
+  return quoteBytes(key.subarray(0, maxShownBytes)) + (key.length > maxShownBytes ? `… (${key.length} bytes)` : '')
 }
 
 /** Quotes text if necessary, so that a POSIX shell takes it as one word, and executes nothing in it. */

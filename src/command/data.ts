@@ -5,19 +5,20 @@
  * JSON-style escapes for characters that would break the line or control a terminal. With `--json`, bytes that are not
  * valid UTF-8 are printed as `{ "base64": … }`.
  *
- * Invariant: without `--parts`, an argument is the key that consists of its text, whatever it looks like.
+ * Invariant: without `--parts`, an argument is the key that consists of its text. `put` refuses one that names
+ * another key with `--parts`, because it would report success for the wrong key.
  */
 
 import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
-import { printable } from '../base/printable.js'
+import { printable, shellWord } from '../base/printable.js'
 import type { KeyLike, KeyValue } from '../kv/kv.js'
 import { defaultLimits } from '../protocol/limits.js'
 import { checkStoreOptions, clusterOptions, storeOptions, withClient, withKv } from './client.js'
 import type { Command } from './command.js'
-import { formatKey, isNotation, parseKey, parsePrefix } from './key-notation.js'
+import { formatKey, isNotation, isOtherKey, parseKey, parsePrefix } from './key-notation.js'
 import { type CliOptions, integerOption, timeoutOf } from './options.js'
 import { warn } from './terminal.js'
 
@@ -97,6 +98,10 @@ export const put: Command = {
     'quorate put logo - --local ./data <logo.png',
   ],
   async run([text, value], cliOptions) {
+    if (!cliOptions['parts'] && isOtherKey(text!))
+      throw new InvalidArgumentError(
+        `${text} can be text or a key as scan prints it: add --parts, and for the text, pass ${shellWord(formatKey(Buffer.from(text!)))}`,
+      )
     const key = keyOf(text!, cliOptions)
     const options = withoutUndefined({
       ttlMs: integerOption(cliOptions, 'ttl-ms'),
@@ -192,6 +197,8 @@ export const watch: Command = {
   examples: ['quorate watch users/ --seeds 127.0.0.1:7001'],
   async run([prefix = ''], cliOptions, print) {
     const range = rangeOf(prefix, cliOptions)
+    if (!cliOptions['parts'] && isOtherKey(prefix))
+      warn('watch', `watching the text ${prefix}: for a prefix as scan prints it, add --parts`)
     return withClient(cliOptions, async ({ kv }) => {
       for await (const event of kv.watch(range)) {
         if (event.type === 'bookmark') continue

@@ -13,7 +13,7 @@
 import { isUtf8 } from 'node:buffer'
 import { asBuffer, fromLatin1, isBytes, toLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { isPrintable, printable } from '../base/printable.js'
+import { isPrintable, printable, quoteBytes } from '../base/printable.js'
 import { decodeParts, encodeParts, rangeOfParts } from '../view/key-parts.js'
 import type { KeyPart } from '../view/types.js'
 
@@ -37,9 +37,9 @@ export function formatKey(key: Uint8Array): string {
   const text = bareTextOf(bytes)
   if (text !== undefined) return text
   const found = findParts(bytes)
-  if (found === undefined) return quote(bytes)
+  if (found === undefined) return quoteBytes(bytes)
   const { prefix, parts } = found
-  return `${(endsInSeparator(prefix) && bareTextOf(prefix)) || quote(prefix)}[${parts.map(formatPart).join()}]`
+  return `${(endsInSeparator(prefix) && bareTextOf(prefix)) || quoteBytes(prefix)}[${parts.map(formatPart).join()}]`
 }
 
 /** Matches the bytes with which an encoded part can start. */
@@ -72,23 +72,20 @@ function formatPart(part: KeyPart): string {
   return typeof part === 'object' ? part.toISOString() : String(part)
 }
 
-/** Divides Latin-1 text into runs of ASCII, candidates for one UTF-8 sequence, and single bytes. */
-const sequences = /[^\x80-\xff]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./g
-
-function quote(bytes: Buffer): string {
-  const escaped = toLatin1(bytes).replace(sequences, (found) => {
-    const sequence = fromLatin1(found)
-    if (!isUtf8(sequence)) return sequence.toString('hex').replace(/../g, '\\x$&')
-    return printable(JSON.stringify(sequence.toString())).slice(1, -1)
-  })
-  return `"${escaped}"`
-}
-
 /** Throws InvalidArgumentError. */
 export function parseKey(text: string): Buffer {
   const { prefix, parts } = parse(text)
   if (parts?.length === 0) throw invalid(text, 'it has no parts')
   return Buffer.concat([prefix, fromLatin1(encodeParts(parts ?? []))])
+}
+
+/** Whether the text is valid notation for another key than that of its own bytes. */
+export function isOtherKey(text: string): boolean {
+  try {
+    return !parseKey(text).equals(Buffer.from(text))
+  } catch {
+    return false
+  }
 }
 
 /** Returns the range of the keys that start with the text. Its parts match only whole parts. Throws as `parseKey`. */

@@ -142,8 +142,10 @@ export class ViewFormat<Value, Key> {
 
   /** Throws InvalidArgumentError if the text that the call writes would bypass a schema, or be misread. */
   checkCounter(call: 'increment' | 'sum'): void {
-    if (this.values === msgpack || this.values instanceof SchemaCodec)
-      throw new InvalidArgumentError(`A view with a schema or the codec 'msgpack' cannot \`${call}\`: use \`update\``)
+    if (this.values !== json && this.values !== plainText)
+      throw new InvalidArgumentError(
+        `A view with a schema, or another codec than 'json' or 'text', cannot \`${call}\`: use \`update\``,
+      )
   }
 
   encode(value: unknown): Uint8Array {

@@ -556,7 +556,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /**
-   * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store.
+   * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store. A
+   * view with a schema, or another codec than JSON or text, refuses it.
    * A view with a schema or the codec `'msgpack'` rejects with InvalidArgumentError.
    */
   async increment(

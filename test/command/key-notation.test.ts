@@ -147,10 +147,20 @@ describe('the commands for keys', () => {
         expect(ending).to.include({ code, out: '' })
         expect(ending.error).to.include('add --parts')
       }
-      await run('put', key, 'text')
+      const refused = await run('put', key, 'text')
+      const asText = '"orders/[\\"ada\\",10]"'
+      expect([refused.code, refused.error.includes(`pass '${asText}'`)], refused.error).to.deep.equal([2, true])
+      expect((await run('put', 'pages/[id]', 'not parts')).code).to.equal(0)
+      await run('put', asText, 'text', '--parts')
       expect(await run('scan', key)).to.deep.equal({ code: 0, out: '"orders/[\\"ada\\",10]"\ttext\n', error: '' })
       expect([(await run('get', key)).out, (await run('get', key, '--parts')).out]).to.deep.equal(['text\n', 'parts\n'])
       expect(await run('get', 'orders/["eve"]', '--parts')).to.deep.equal({ code: 1, out: '', error: '' })
+    }))
+
+  it('name a key in an error as they take it', () =>
+    withStore(fillOrders, async (run) => {
+      const { error } = await run('put', 'orders/["ada",10]', 'x', '--parts', '--if-version', '9')
+      expect((await run('get', /the key (".*") has/.exec(error)![1]!, '--parts')).out).to.equal('parts\n')
     }))
 
   it('scan whole leading parts, and write keys that a view reads', () =>

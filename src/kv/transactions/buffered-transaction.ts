@@ -16,6 +16,7 @@ import { copyOf, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkOptions } from '../../base/options/options.js'
+import { printableKey } from '../../base/printable.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Runtime } from '../../base/runtime.js'
 import { type CallLimit, workOf } from '../../base/store-work.js'
@@ -88,6 +89,8 @@ export class BufferedTransaction implements Transaction {
   #readCalls = 0
   #validateAtCalls = minLoopReads
   #hasSummed = false
+  /** The number of increments of each key that are waiting for their reads. */
+  #incrementing: Map<string, number> | undefined
   #hasReturned = false
   #hasEnded = false
 
@@ -376,7 +379,7 @@ export class BufferedTransaction implements Transaction {
 
   put(key: KeyLike, value: ValueLike, rawOptions?: LifetimeOptions): void {
     const options = checkOptions(kvShapes.transactionPut, rawOptions)
-    const name = this.#nameOf(key)
+    const name = this.#nameToReplace(key)
     this.#write({ name, value: valueBytes(value, this.#backend.limits), ...this.#expiryOf(options) })
   }
 
@@ -405,7 +408,17 @@ export class BufferedTransaction implements Transaction {
   }
 
   delete(key: KeyLike): void {
-    this.#write({ name: this.#nameOf(key), value: null, expiry: undefined, lease: undefined })
+    this.#write({ name: this.#nameToReplace(key), value: null, expiry: undefined, lease: undefined })
+  }
+
+  /** An increment that is waiting for its read would take effect after this write, although it was called first. */
+  #nameToReplace(key: KeyLike): string {
+    const name = this.#nameOf(key)
+    if (this.#incrementing?.get(name))
+      throw new InvalidArgumentError(
+        `An \`increment\` of the key ${printableKey(fromLatin1(name))} is pending: await it before you write the key`,
+      )
+    return name
   }
 
   increment(key: KeyLike, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }> {
@@ -415,11 +428,22 @@ export class BufferedTransaction implements Transaction {
   async #increment(key: KeyLike, by: number | bigint = 1, rawOptions?: LifetimeOptions): Promise<{ value: bigint }> {
     const sum = this.#sumOf(key, by, rawOptions)
     const earlier = this.#writes.get(sum.name)
-    const stored = earlier === undefined || earlier.isSum ? await this.stored(sum.name) : undefined
+    let stored: KeyValue | undefined
+    this.#countIncrement(sum.name, 1)
+    try {
+      if (earlier === undefined || earlier.isSum) stored = await this.stored(sum.name)
+    } finally {
+      this.#countIncrement(sum.name, -1)
+    }
     // Another call may have written the key in the meantime.
     const write = withResult(followedBy(this.#writes.get(sum.name), sum), stored)
     this.#write(write)
     return { value: integerOf(write) }
+  }
+
+  #countIncrement(name: string, change: 1 | -1): void {
+    this.#incrementing ??= new Map()
+    this.#incrementing.set(name, (this.#incrementing.get(name) ?? 0) + change)
   }
 
   sum(key: KeyLike, by: number | bigint, options?: LifetimeOptions): void {

@@ -242,11 +242,26 @@ for (const [name, open] of Object.entries(stores))
     it('can bypass neither a codec nor an index', async () => {
       const packed = kv.view<number>(p, 'msgpack')
       expect((await failureOf(packed.transaction((tx) => tx.sum('n', 1)))).message).to.include('cannot `sum`')
+      const bytes = kv.view<number>(p, { encode: (value) => Uint8Array.of(value), decode: ([value]) => value! })
+      expect((await failureOf(bytes.transaction((tx) => tx.sum('n', 1)))).message).to.include('cannot `sum`')
+      expect((await failureOf(bytes.increment('n'))).message).to.include('cannot `increment`')
       const indexed = kv.view<number>(p).withIndex('value', (value) => value)
       await indexed.put('n', 1)
       expect((await failureOf(indexed.transaction((tx) => tx.sum('n', 1)))).message).to.include('with an index')
       expect((await failureOf(kv.transaction((tx) => tx.sum(`${p}n`, 1)))).code).to.equal('INDEX_MISMATCH')
       expect(await stored()).to.deep.equal(['n=1'])
+    })
+
+    it('is refused as an increment that a later write would overtake', async () => {
+      await kv.put(`${p}n`, '10')
+      for (const write of [(tx: Transaction) => tx.put(`${p}n`, '100'), (tx: Transaction) => tx.delete(`${p}n`)]) {
+        const overtaken = kv.transaction((tx) => {
+          void tx.increment(`${p}n`, 2)
+          write(tx)
+        })
+        expect((await failureOf(overtaken)).message).to.include('await it before you write the key')
+      }
+      expect(await stored()).to.deep.equal(['n=10'])
     })
 
     it('counts the jobs of a queue in the transactions that complete them', async () => {
