@@ -104,7 +104,7 @@ describe('the table of flags and variables', () => {
       [nodeShapes.member, transportShapes.tcp],
       `archive.encryptionKey from historyKeepMs jobStorage.credentials key label lockDelayMs maxBytes maxFrameBytes
        onRefused openDatabase prefix role runtime s3 s3.credentials signal snapshotBytesPerSecond temporaryFolder thread
-       timeoutMs ttlMs tuning.oldVersionBytes`,
+       timeoutMs ttlMs tuning.historyBytes tuning.oldVersionBytes`,
     ],
     run: [
       [jobShapes.job, jobShapes.fromFiles, jobShapes.toFolder],

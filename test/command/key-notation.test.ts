@@ -14,7 +14,8 @@ import { withTempDirectory } from '../support/directories.js'
 import { fc } from '../support/fast-check.js'
 import { newSeed } from '../support/seed.js'
 import { inProcess } from './in-process.js'
-import { shell, withNode } from './support.js'
+import { shell } from './support.js'
+import { withNode } from './with-node.js'
 
 const keyOf = (prefix: string, parts: readonly KeyPart[]) =>
   Buffer.concat([Buffer.from(prefix), fromLatin1(encodeParts(parts))])

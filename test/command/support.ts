@@ -1,7 +1,5 @@
 import { fileURLToPath } from 'node:url'
-import type { Node } from '../../src/index.js'
 import { type Ending, endOf, spawnChild } from '../support/child.js'
-import { TestCluster } from '../support/cluster.js'
 
 export const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 
@@ -26,10 +24,4 @@ export async function onTerminal(cwd: string, script: string): Promise<string> {
   const words = ['-qec', 'bash -c "$SCRIPT"', '/dev/null']
   const { out } = await endOf(spawnChild('script', words, { cwd, env: environment(cwd, script) }))
   return out.replaceAll('\r\n', '\n')
-}
-
-/** Runs a function with the only node of a new cluster. Unlike those of `withCluster`, its `kv` has views. */
-export async function withNode(run: (node: Node, address: string) => Promise<void>): Promise<void> {
-  const cluster = await TestCluster.open(1)
-  await run(cluster.nodes.get('n1')!, cluster.addresses[0]!).finally(() => cluster.close())
 }

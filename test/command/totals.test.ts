@@ -8,7 +8,7 @@ import { totalsRootOf } from '../../src/view/stored-totals.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { inProcess } from './in-process.js'
-import { withNode } from './support.js'
+import { withNode } from './with-node.js'
 
 type AnyStore = Pick<Node | LocalStore, 'kv' | 'totals'>
 

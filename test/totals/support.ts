@@ -15,8 +15,7 @@ import { type SimulatedCluster, withSimulatedCluster } from '../cluster/check/su
 import { memoryDatabases } from '../support/memory-database.js'
 import { newSeed } from '../support/seed.js'
 
-export { failureOf } from '../integration/transactions/support.js'
-export { outcomeOf } from '../integration/views/support.js'
+export { failureOf, outcomeOf } from '../integration/transactions/support.js'
 
 export type Process = Pick<Quorate, 'kv' | 'totals' | 'close'>
 

@@ -17,6 +17,13 @@ export function failureOf(call: Promise<unknown>): Promise<QuorateError> {
   )
 }
 
+/** Resolves to `ok`, or to the code of the error. */
+export const outcomeOf = (call: Promise<unknown>): Promise<string> =>
+  call.then(
+    () => 'ok',
+    ({ code }) => code,
+  )
+
 /** A promise that the test resolves. */
 export function gate() {
   let open = () => {}

@@ -7,7 +7,7 @@ import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { TestCluster } from '../../support/cluster.js'
 import { collect } from '../transactions/support.js'
 
-export { collect, failureOf, gate } from '../transactions/support.js'
+export { collect, failureOf, gate, outcomeOf } from '../transactions/support.js'
 
 export interface Stores {
   /** A node of a cluster with three groups, and another node of it. */
@@ -46,13 +46,6 @@ export async function keysOf<Key>(entries: AsyncIterable<{ readonly key: Key }>)
 export function storedEntries(kv: Store, prefix: string): Promise<Uint8Array[]> {
   return collect(kv.keys({ prefix: `quorate/index/${prefix}\0`, gt: `quorate/index/${prefix}\0` }))
 }
-
-/** Resolves to `ok`, or to the code of the error. */
-export const outcomeOf = (call: Promise<unknown>): Promise<string> =>
-  call.then(
-    () => 'ok',
-    ({ code }) => code,
-  )
 
 /** Makes plain writes to an indexed view, as a process of 0.4.0 can. */
 export async function bypassing(kv: Store, prefix: string, write: () => Promise<unknown>): Promise<void> {
