@@ -9,9 +9,9 @@
  */
 import { runtimeOf } from '../base/runtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { isBuilt, maxLag, stateOfTotals, statusOfTotals } from '../totals/status.js'
+import { maxLag, stateOfTotals, statusOfTotals } from '../totals/status.js'
 import type { TotalsStatus } from '../totals/types.js'
-import { listTotals, parseTotalsRecord, type TotalsRecord } from '../view/stored-totals.js'
+import { isBuilt, listTotals, parseTotalsRecord, type TotalsRecord } from '../view/stored-totals.js'
 import { CachedCount } from './cached-count.js'
 
 /** `lag` is undefined until it has been measured. */

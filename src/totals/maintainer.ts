@@ -19,7 +19,15 @@ import { pause, Waiters } from '../base/waiting.js'
 import { warnOnce } from '../base/warn-once.js'
 import type { DecodingWatch, WatchChange } from '../kv/kv.js'
 import { chunksOf } from '../view/chunks.js'
-import { type Failure, failuresOf, requestKeyOf, sweepTotals, type TotalsRecord } from '../view/stored-totals.js'
+import {
+  type Failure,
+  failuresOf,
+  isBuilt,
+  isStopped,
+  requestKeyOf,
+  sweepTotals,
+  type TotalsRecord,
+} from '../view/stored-totals.js'
 import { Bookmarks } from './bookmarks.js'
 import { contributionOf, relativeNameOf } from './contribution.js'
 import { type Definition, isHistoryGone, newBuild, recordKeyOf, subjectOf, tryAgain, watchOwn } from './definition.js'
@@ -90,7 +98,7 @@ class Maintainer {
     if (ledger.record.function !== digest) {
       await confirm(ledger.record, signal)
       // The part that another function has built is not confirmed.
-      if (ledger.record.served === ledger.record.generation) await ledger.write({ function: digest })
+      if (isBuilt(ledger.record)) await ledger.write({ function: digest })
       else await this.#startBuild()
     }
     await this.#retryFailures()
@@ -106,11 +114,8 @@ class Maintainer {
 
   /** The earlier sums serve stale reads meanwhile, unless they lack a value. */
   #startBuild(): Promise<void> {
-    const { served, generation, failures } = this.#ledger.record
-    return this.#ledger.write({
-      ...newBuild(this.#definition),
-      served: served === generation && failures > 0 ? null : served,
-    })
+    const { record } = this.#ledger
+    return this.#ledger.write({ ...newBuild(this.#definition), served: isStopped(record) ? null : record.served })
   }
 
   #sweep(): void {

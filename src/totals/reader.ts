@@ -17,6 +17,8 @@ import type { DecodingWatch, KeyValue, ReadPosition, ScanOptions } from '../kv/k
 import {
   type Failure,
   failuresOf,
+  isBuilt,
+  isStopped,
   KeyKind,
   parseTotalsRecord,
   requestKeyOf,
@@ -84,7 +86,7 @@ export class TotalsReader {
     if (!read.isStale) return this.#watching(() => this.#readCurrent(group, read))
     for (;;) {
       const found = await this.#readStored(group, read)
-      if (!hasFailures(found.record)) return found
+      if (!isStopped(found.record)) return found
       const failure = await this.#firstFailure(found.record, read)
       if (failure !== undefined) throw this.#stopped(found.record, failure)
     }
@@ -101,7 +103,7 @@ export class TotalsReader {
       const entries = await Array.fromAsync(kv.scan({ ...bounds, signal, timeoutMs }))
       // A generation that is no longer served is being deleted.
       const after = (await this.#fetch(undefined, signal)).record
-      if (after.served === record.served && !hasFailures(after))
+      if (after.served === record.served && !isStopped(after))
         return { record, entries: entries.map((entry) => ({ ...entry, key: entry.key.subarray(base.length) })) }
     }
   }
@@ -123,7 +125,7 @@ export class TotalsReader {
   async confirm(record: TotalsRecord, signal: AbortSignal): Promise<void> {
     const definition = this.#definition
     if (record.function === definition.digest || record.served === null) return
-    if (record.served === record.generation) {
+    if (isBuilt(record)) {
       const tracker = this.#tracker?.suits(record) && this.#tracker.isAuditing ? this.#tracker : this.#track(record)
       if (await unlessAborted(tracker.sync(), signal)) return unlessAborted(tracker.audit(), signal)
     }
@@ -152,7 +154,7 @@ export class TotalsReader {
       if (record.phase === 'current') {
         const isSuited = tracker?.suits(record) === true
         if (isSuited && goal && hasReached(record.cursor!, goal)) {
-          if (hasFailures(record)) {
+          if (isStopped(record)) {
             await this.#awaitCorrection(changes, record, read)
             continue
           }
@@ -311,12 +313,10 @@ export class TotalsReader {
   }
 }
 
-const hasFailures = ({ served, generation, failures }: TotalsRecord): boolean => served === generation && failures > 0
-
-const delayOf = ({ served, generation, values }: TotalsRecord): string =>
-  served === generation
+const delayOf = (record: TotalsRecord): string =>
+  isBuilt(record)
     ? 'their maintainer is behind, or no process that may write has declared them'
-    : `they are being built, and have counted ${values} values`
+    : `they are being built, and have counted ${record.values} values`
 
 function isServing(entry: KeyValue | undefined, id: string, served: string | null): boolean {
   const record = parseTotalsRecord(entry)

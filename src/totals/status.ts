@@ -3,19 +3,17 @@ import { runtimeOf } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
-import { describeTotals, type TotalsRecord } from '../view/stored-totals.js'
+import { describeTotals, isBuilt, isStopped, type TotalsRecord } from '../view/stored-totals.js'
 import { isHistoryGone, watchOwn } from './definition.js'
 import type { TotalsStatus } from './types.js'
 
 /** Counting takes as long as reading the writes, so it ends here. */
 export const maxLag = 10_000
 
-export const isBuilt = ({ served, generation }: TotalsRecord): boolean => served === generation
-
 /** Returns the part of the status that needs no measurement. */
 export function stateOfTotals(record: TotalsRecord): Omit<TotalsStatus, 'lag'> {
   const { view, name, values, failures } = record
-  const state = !isBuilt(record) ? 'building' : failures > 0 ? 'stopped' : 'ready'
+  const state = !isBuilt(record) ? 'building' : isStopped(record) ? 'stopped' : 'ready'
   return { view, name, state, values, failedValues: failures }
 }
 

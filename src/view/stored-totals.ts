@@ -50,6 +50,12 @@ export interface TotalsRecord {
   readonly shapes: readonly string[]
 }
 
+/** Whether the generation that is being maintained is also the one that is read. */
+export const isBuilt = ({ served, generation }: TotalsRecord): boolean => served === generation
+
+/** Whether the sums that would be read lack a value. */
+export const isStopped = (record: TotalsRecord): boolean => isBuilt(record) && record.failures > 0
+
 /** What follows a generation in a key. */
 export const KeyKind = { contribution: 'c', failure: 'f', group: 'g' } as const
 export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind]
