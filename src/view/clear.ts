@@ -1,7 +1,9 @@
 /**
  * Implements `Store.clear`: deletes a range, and then the indexes of the views that lie wholly within it.
  *
- * Invariant: values are deleted before their index entries, so an interrupted call leaves no value unindexed.
+ * Invariants:
+ * 1. Values are deleted before their index entries, so an interrupted call leaves no value unindexed.
+ * 2. The record of totals is deleted before any of their other keys, so no call leaves them with wrong sums.
  */
 
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
@@ -19,6 +21,7 @@ import { chunksOf, keysPerDelete } from './chunks.js'
 import { liftGuard } from './indexes/guards.js'
 import { viewPrefixOf } from './indexes/index-layout.js'
 import { deleteIndexesOfCleared, listCatalogs } from './indexes/stored-indexes.js'
+import { rootOfKey } from './stored-totals.js'
 
 export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<number> {
   const { limit, reverse, signal, timeoutMs, fence, ...bounds } = checkOptions(kvShapes.clear, callOptions)
@@ -30,8 +33,11 @@ export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<
   const options = withCopiedFence({ signal, timeoutMs, ...(fence && { fence }) })
   let deleted = 0
   for await (const keys of chunksOf(kv.keys({ ...bounds, limit, reverse, signal, timeoutMs }), keysPerDelete)) {
+    const names = keys.map(toLatin1)
+    for (const root of new Set(names.map(rootOfKey)))
+      if (root !== undefined && (await kv.delete(fromLatin1(root), options)).deleted) deleted++
     const results = await Promise.all(keys.map((key) => kv.delete(key, options)))
-    await liftGuardsOfCatalogs(kv, keys, results, { signal, timeoutMs })
+    await liftGuardsOfCatalogs(kv, names, results, { signal, timeoutMs })
     deleted += results.filter((result) => result.deleted).length
   }
   if (deleted < limitOf({ limit }))
@@ -43,11 +49,11 @@ export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<
 /** The range may contain catalogs, as that of the whole store does. */
 async function liftGuardsOfCatalogs(
   kv: ExtendedKV,
-  keys: readonly Uint8Array[],
+  names: readonly string[],
   results: readonly DeleteResult[],
   wait: WaitOptions,
 ): Promise<void> {
-  for (const [at, name] of keys.map(toLatin1).entries())
+  for (const [at, name] of names.entries())
     if (isCatalogName(name)) await liftGuard(kv, name, wait, results[at]!.revision)
 }
 

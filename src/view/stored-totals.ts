@@ -69,6 +69,13 @@ export function totalsRootOf(viewPrefix: string, name: string): string {
   return stem + formatTag(fnv1aOfLatin1(stem, 0, stem.length).toString(16).padStart(tagLength, '0'))
 }
 
+/** Returns the root of the totals to which a key of the store belongs, if any. */
+export function rootOfKey(name: string): string | undefined {
+  if (!name.startsWith(totalsPrefix) || !name.includes('\0')) return undefined
+  const tagAt = name.indexOf('{', name.indexOf('\0'))
+  return tagAt < 0 ? undefined : name.slice(0, tagAt + tagLength + 2)
+}
+
 /** Returns the key by which a reader asks the maintainer to retry failures and save its cursor. It follows the record. */
 export const requestKeyOf = (root: string): Buffer => fromLatin1(`${root}!`)
 
@@ -135,9 +142,7 @@ export async function* listTotals(
     const entry = await firstEntry(kv, gte, totalsPrefix + prefix, wait)
     if (entry === undefined) return
     const name = toLatin1(entry.key)
-    const tagAt = name.includes('\0') ? name.indexOf('{', name.indexOf('\0')) : -1
-    // An application's own key may have no root.
-    const root = tagAt < 0 ? undefined : name.slice(0, tagAt + tagLength + 2)
+    const root = rootOfKey(name)
     if (root !== undefined) yield { root, entry: name === root ? entry : undefined }
     gte = root === undefined ? `${name}\0` : endOf(root)
   }

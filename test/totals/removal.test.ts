@@ -117,6 +117,15 @@ describe('clear', () => {
     await expectCounted(spending, orders)
   })
 
+  everywhere('of only some of their own keys drops the totals', async ({ store }) => {
+    const [orders, earlier] = [ordersOf(store), await declare(store)]
+    await fill(orders, 100)
+    await expectCounted(earlier, orders)
+    await store.kv.clear({ prefix: '', reverse: true, limit: 1 })
+    expect(await outcomeOf(earlier.get('ada'))).to.equal('TOTALS_DROPPED')
+    await expectCounted(await declare(store), orders)
+  })
+
   everywhere('of the whole store drops the totals, which can be declared again', async ({ store }) => {
     const [orders, earlier] = [ordersOf(store), await declare(store)]
     await fill(orders, 100)
