@@ -14,7 +14,7 @@ import { Reader, Writer } from '../base/codec.js'
 import type { NodeId } from '../base/node-id.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { DataDirectory } from '../engine/directory/data-directory.js'
-import { statusOf } from '../engine/group-status.js'
+import { type GroupStatus, statusOf } from '../engine/group-status.js'
 import type { Host } from '../engine/host.js'
 import type { GroupSpace } from '../engine/space/space-gate.js'
 import {
@@ -89,14 +89,10 @@ export class ClusterSpace implements GroupSpace {
 
   /** Returns the headroom of the fullest voter that the group needs for a majority. */
   headroomOf(group: number): Headroom {
-    const { nodeId, host, router } = this.#options
+    const { nodeId } = this.#options
     const hasPlenty = this.#reports.size === 0 && this.#headroomOfNode(nodeId).bytes >= plentyBytes
     if (hasPlenty || group === metaGroup) return unlimited
-    const replica = host.replica(group)
-    // Only the leader knows which voters respond.
-    const { voters, silent } = replica?.isLeader
-      ? statusOf(replica, null)
-      : { voters: router.membersOf(group), silent: [] as NodeId[] }
+    const { voters, silent } = this.#votersOf(group)
     const headrooms = voters
       .filter((node) => !silent.includes(node))
       .map((node) => this.#headroomOfNode(node))
@@ -110,8 +106,20 @@ export class ClusterSpace implements GroupSpace {
   }
 
   explain(group: number): string {
-    const full = this.#options.router.membersOf(group).filter((node) => this.isFull(node))
-    return `The write was refused, because disk space is below the reserve on ${full.join(', ') || 'members'} (group ${group}): delete data, or enlarge the volumes or quotas`
+    const { voters, silent } = this.#votersOf(group)
+    const full = voters.filter((node) => this.isFull(node))
+    const absent = silent.filter((node) => !full.includes(node))
+    const refusal = `The write was refused, because disk space is below the reserve on ${full.join(', ') || 'members'} (group ${group})`
+    const remedy = 'delete data, or enlarge the volumes or quotas'
+    if (absent.length === 0) return `${refusal}: ${remedy}`
+    return `${refusal}, and there is no response from ${absent.join(', ')}: restore the missing members, ${remedy}`
+  }
+
+  /** Only the leader knows which voters respond. */
+  #votersOf(group: number): Pick<GroupStatus, 'voters' | 'silent'> {
+    const { host, router } = this.#options
+    const replica = host.replica(group)
+    return replica?.isLeader ? statusOf(replica, null) : { voters: router.membersOf(group), silent: [] }
   }
 
   #headroomOfNode(node: NodeId): Headroom {

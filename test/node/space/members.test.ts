@@ -1,6 +1,7 @@
 /** Tests how members report their disk space, when their groups count as full, and where data may move. */
 import { expect } from 'chai'
 import { toMetrics } from '../../../src/status/metrics.js'
+import { failureOf } from '../../support/conditions.js'
 import { Free, members, outcomeOf, SpaceCluster } from './support.js'
 
 let keys = 0
@@ -46,6 +47,8 @@ describe('the disk space of members', () => {
       await cluster.setFree(Free.full, ['a'])
       await cluster.until(() => ['a', 'b'].some((id) => cluster.nodes.get(id)!.status().fullGroups!.length === 2))
       expect(await add(cluster)).to.equal('NO_SPACE')
+      const message = `${await failureOf(cluster.kv.put('new', 'v'))}`
+      expect(message).to.match(/below the reserve on a \(group \d\), and there is no response from c: restore/)
     }))
 
   it('forgets the report of a member that has returned without a reserve', () =>

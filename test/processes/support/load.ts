@@ -7,17 +7,16 @@
  * run transactions on keys of their own (transaction-load.ts).
  *
  * Invariants:
- * 1. Only the documented errors are tolerated (unavailable, overloaded, outcome unknown). Any other error stops the
- *    load.
+ * 1. Only the documented errors are tolerated (expected-errors.ts). Any other error stops the load.
  * 2. The seed fixes each worker's sequence of random choices, although real processes make every run different.
  */
 
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { isTransient } from '../../../src/base/retry.js'
 import { ConditionFailedError, type KV, OutcomeUnknownError, type Store } from '../../../src/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { isExpected } from './expected-errors.js'
 import { Pace } from './pace.js'
 import { assertPointInTime, type BackupContent } from './point-in-time.js'
 import { TransactionLoad } from './transaction-load.js'
@@ -115,7 +114,7 @@ export class Load {
     try {
       while (!this.#stopping) {
         await step().catch((error: unknown) => {
-          if (!isTransient(error, { idempotent: true })) throw error
+          if (!isExpected(error)) throw error
         })
         await pace.pause()
       }

@@ -10,9 +10,9 @@
 
 import { checkSerializability, describeAnomaly } from '../../../sim/serializability/check.js'
 import type { MicroOperation, TransactionRecord } from '../../../sim/serializability/history.js'
-import { isTransient } from '../../../src/base/retry.js'
 import { type KeyValue, type KV, OutcomeUnknownError, type Store, type Transaction } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { isExpected } from './expected-errors.js'
 
 const listCount = 6
 const accountCount = 6
@@ -112,7 +112,7 @@ export class TransactionLoad {
       ...this.#seats.map(takeOrFreeSeat),
     ])
     for (const outcome of outcomes)
-      if (outcome.status === 'rejected' && !isTransient(outcome.reason, { idempotent: true })) throw outcome.reason
+      if (outcome.status === 'rejected' && !isExpected(outcome.reason)) throw outcome.reason
   }
 
   /** Records a call. `note` receives the operations of each run of its function. */
