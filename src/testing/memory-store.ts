@@ -10,7 +10,6 @@ import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
-import { setRuntimeOf } from '../base/runtime.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
 import type { JobHandle } from '../mapreduce/api/job-handle.js'
@@ -93,7 +92,6 @@ export class MemoryStore {
     this.#jobHandlers = jobHandlers
     const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
     this.#model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
-    setRuntimeOf(this.#model, clock)
     this.kv = this.#model
     this.locks = createLocks(this.kv, locks)
     this.#totals = new StoreTotals(this.kv)

@@ -19,7 +19,7 @@ import { ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError } fr
 import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
 import { checkOptions, checkSurplus, checkTimeout, takeOptions, withDefaults } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import { type Cancel, type Runtime, setRuntimeOf } from '../base/runtime.js'
 import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
 import { processNameOf, workOf } from '../base/store-work.js'
 import { copyBytes } from '../kv/calls/copies.js'
@@ -205,6 +205,7 @@ export class ModelKV implements Store {
     takeOptions(testingShapes.model, options)
     this.store = options.store ?? new ModelStore()
     closingSignals.set(this, this.#closed.signal)
+    setRuntimeOf(this, options.runtime)
     this.faults = withDefaults(reliableFaults, options.faults)
     this.#options = {
       runtime: options.runtime,

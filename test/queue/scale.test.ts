@@ -1,6 +1,5 @@
 /** Tests the limits of a queue, and the requests that many jobs, queues and workers cost. */
 import { expect } from 'chai'
-import { setRuntimeOf } from '../../src/base/runtime.js'
 import { type AddOptions, listQueues, Queue, type Store } from '../../src/queue/index.js'
 import { WriteBatcher } from '../../src/queue/write-batcher.js'
 import { QueueCounter } from '../../src/status/queues.js'
@@ -117,7 +116,6 @@ describe('counts', () => {
 
   it('stay in the metrics when counting takes longer than a scrape waits', () =>
     simulate(async ({ runtime, kv }) => {
-      setRuntimeOf(kv, runtime)
       const queue = new Queue(kv, 'work')
       await addMany(queue, 300)
       const count = kv.count.bind(kv)

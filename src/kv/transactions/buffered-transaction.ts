@@ -111,10 +111,6 @@ export class BufferedTransaction implements Transaction {
     return transaction
   }
 
-  get runtime(): Runtime {
-    return this.#backend.runtime
-  }
-
   get limits(): WriteLimits {
     return this.#backend.limits
   }

@@ -121,7 +121,7 @@ export function bypassError(prefix: string, record?: IndexRecord): RefusedError 
 }
 
 /** Replaces a catalog unless `change` leaves it as it is, and resolves to its revision, which is 0 if it is absent. */
-async function rewriteCatalog(
+export async function rewriteCatalog(
   kv: KV,
   root: string,
   wait: WaitOptions,

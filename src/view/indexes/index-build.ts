@@ -16,7 +16,7 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import { pollUntil } from '../../base/retry.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
+import { type Cancel, type Runtime, runtimeOf } from '../../base/runtime.js'
 import type { KeyValue, WaitOptions } from '../../kv/kv.js'
 import { getEach } from '../../kv/partitions.js'
 import type { Transaction } from '../../kv/transaction.js'
@@ -41,7 +41,7 @@ import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } fro
 import { listedName, progressKeyOf, ttlMarginMs } from './index-layout.js'
 import type { IndexSet, MaintainedIndex } from './index-set.js'
 import { ListedValues } from './listed-values.js'
-import { changeCatalog, deleteLeftovers, dropIndexes } from './stored-indexes.js'
+import { type CatalogChange, changeCatalog, deleteLeftovers, deleteProgress, dropIndexes } from './stored-indexes.js'
 
 /** Writers of these keys may have to wait for the step, so it is kept short. */
 const keysPerStep = 64
@@ -83,23 +83,21 @@ class IndexBuild {
   #lostIndex: MaintainedIndex | undefined
   /** Whether a value could not be compared with the entries that another function has written for it. */
   #hasSkipped = false
-  #runtime!: Runtime
+  readonly #runtime: Runtime
   #visitedKeys = 0
   #cancelReport: Cancel | null = null
+  #reports = Promise.resolve()
 
   constructor(set: IndexSet, isRepair: boolean, wait: WaitOptions) {
     this.#set = set
     this.#isRepair = isRepair
     this.#wait = wait
+    this.#runtime = runtimeOf(set.kv)
   }
 
   async run(): Promise<void> {
     const { kv, root } = this.#set
-    const catalog = await this.#changeCatalog((catalog, tx) => {
-      this.#runtime = (tx as BufferedTransaction).runtime
-      const registered = this.#register(catalog)
-      return this.#reportProgress(registered, tx)
-    })
+    const catalog = await this.#changeCatalog((catalog) => this.#reportProgress(this.#register(catalog)))
     this.#reportLater()
     try {
       if (needsGuard(kv, catalog)) await this.#unlessReadOnly(guardView(kv, root, this.#wait))
@@ -113,7 +111,8 @@ class IndexBuild {
   #reportLater(): void {
     this.#cancelReport = this.#runtime.schedule(progressIntervalMs, () => {
       const wait = { timeoutMs: progressTtlMs }
-      this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx), wait).catch(() => {})
+      const report = this.#changeCatalog((catalog) => this.#reportProgress(catalog, wait), wait)
+      this.#reports = Promise.allSettled([this.#reports, report]).then(() => {})
       this.#reportLater()
     })
   }
@@ -136,13 +135,19 @@ class IndexBuild {
     })
   }
 
-  #markReady(): Promise<Catalog> {
-    return this.#changeCatalog((catalog, tx) => {
-      for (const record of this.#checkedRecords(catalog)) tx.delete(progressKeyOf(this.#set.root, record))
+  async #markReady(): Promise<Catalog> {
+    const catalog = await this.#changeCatalog((catalog) => {
+      this.#checkedRecords(catalog)
       const ready = withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
       const isCertain = (own?: Verdict) => !this.#hasSkipped && (own === 'checking' || own === 'agrees')
       return withVerdicts(ready, this.#indexes, (own) => (isCertain(own) ? 'agrees' : 'due'))
     })
+    // A report that is in flight could otherwise write a progress key after its deletion.
+    this.#cancelReport!()
+    await this.#reports
+    const built = this.#indexes.filter(({ state }) => state === 'building')
+    await deleteProgress(this.#set.kv, this.#set.root, built, this.#wait)
+    return catalog
   }
 
   /** Waits for the end of a build that has taken over from this one. Resolves to whether there was one. */
@@ -192,16 +197,17 @@ class IndexBuild {
           index.state === record.state &&
           index.builder === record.builder,
       )
-    await this.#changeCatalog((catalog, tx) => {
-      const failed = catalog.indexes.filter(isOwn)
-      for (const record of failed) tx.delete(progressKeyOf(root, record))
+    let failed: IndexRecord[] = []
+    await this.#changeCatalog((catalog) => {
+      failed = catalog.indexes.filter(isOwn)
       return withFailure(catalog, failed, failure)
     }, failureOptions)
+      .then(() => deleteProgress(kv, root, failed, failureOptions))
       .then(() => liftGuard(kv, root, failureOptions))
       .catch(() => {})
   }
 
-  #changeCatalog(change: (catalog: Catalog, tx: Transaction) => Catalog, wait = this.#wait): Promise<Catalog> {
+  #changeCatalog(change: CatalogChange, wait = this.#wait): Promise<Catalog> {
     return changeCatalog(this.#set.kv, this.#set.root, wait, change)
   }
 
@@ -228,9 +234,12 @@ class IndexBuild {
     return next
   }
 
-  #reportProgress(catalog: Catalog, tx: Transaction): Catalog {
-    for (const record of this.#checkedRecords(catalog).filter(({ state }) => state === 'building'))
-      tx.put(progressKeyOf(this.#set.root, record), `${this.#visitedKeys}`, { ttlMs: progressTtlMs })
+  /** It precedes the storing of a new index, so that no writer finds that index without a running build. */
+  async #reportProgress(catalog: Catalog, wait = this.#wait): Promise<Catalog> {
+    const { kv, root } = this.#set
+    const building = this.#checkedRecords(catalog).filter(({ state }) => state === 'building')
+    const options = { ...wait, ttlMs: progressTtlMs }
+    await Promise.all(building.map((record) => kv.put(progressKeyOf(root, record), `${this.#visitedKeys}`, options)))
     return catalog
   }
 

@@ -16,7 +16,6 @@ import type { ExtendedKV } from '../../kv/extended-kv.js'
 import { guardsOf } from '../../kv/guard-backend.js'
 import type { FenceOptions, KeyValue, KV, ScanOptions, WaitOptions } from '../../kv/kv.js'
 import { rangesOf } from '../../kv/snapshots/source.js'
-import type { Transaction } from '../../kv/transaction.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { textRangeOf } from '../../protocol/keys/footprint.js'
 import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
@@ -32,7 +31,7 @@ import {
   parseCatalog,
   withFields,
 } from './catalog.js'
-import { liftGuard } from './guards.js'
+import { liftGuard, rewriteCatalog } from './guards.js'
 import { baseOf, entriesOf, listedName, progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 
 /** An index as operators see it. */
@@ -154,22 +153,27 @@ function summaryOf(view: string, catalog: Catalog, record: IndexRecord, progress
   return summary
 }
 
-/** Changes a catalog in a transaction, and resolves to the result. */
-export async function changeCatalog(
-  kv: ExtendedKV,
-  root: string,
-  wait: WaitOptions,
-  change: (catalog: Catalog, tx: Transaction) => Catalog,
-): Promise<Catalog> {
+export type CatalogChange = (catalog: Catalog) => Catalog | Promise<Catalog>
+
+/**
+ * Changes a catalog, and resolves to the result. Processes that start together all want the same change. With a
+ * conditional write, the losers find it made, whereas transactions would each wait for a turn.
+ */
+export async function changeCatalog(kv: KV, root: string, wait: WaitOptions, change: CatalogChange): Promise<Catalog> {
   const key = fromLatin1(root)
-  const catalog = await kv.transaction(async (tx) => {
-    const before = parseCatalog(await tx.get(key)) ?? emptyCatalog
-    const after = change(before, tx)
-    if (JSON.stringify(after) !== JSON.stringify(before)) tx.put(key, JSON.stringify(after))
-    return after
-  }, wait)
+  let catalog = emptyCatalog
+  await rewriteCatalog(kv, root, wait, async (before) => (catalog = await change(before)))
   if (catalog.lastId > 0) cacheCatalog(kv, root, { key, value: Buffer.from(JSON.stringify(catalog)) })
   return catalog
+}
+
+export async function deleteProgress(
+  kv: KV,
+  root: string,
+  records: readonly IndexRecord[],
+  wait: WaitOptions,
+): Promise<void> {
+  await Promise.all(records.map((record) => kv.delete(progressKeyOf(root, record), wait)))
 }
 
 /** Makes all writers ignore the selected indexes, and resolves to their records. */
@@ -202,8 +206,8 @@ export async function dropIndexes(
         if (parseCatalog(await tx.get(fromLatin1(root)))?.indexes.some(isDropped))
           for (const key of keys) tx.delete(key)
       })
-    await changeCatalog(kv, root, wait, (catalog, tx) => {
-      if (catalog.indexes.some(isDropped)) tx.delete(progressKeyOf(root, record))
+    await changeCatalog(kv, root, wait, async (catalog) => {
+      await deleteProgress(kv, root, catalog.indexes.filter(isDropped), wait)
       return { ...catalog, indexes: catalog.indexes.filter((each) => !isDropped(each)) }
     })
   }

@@ -48,6 +48,25 @@ describe('an indexed view in a cluster', () => {
       expect(await requestsOf(users().put('bob', 'c'))).to.deep.equal([read, read, write])
     }))
 
+  it('is built by thirty processes at once in about the time that one needs, also over slow links', () =>
+    withSimulatedCluster(
+      'abc',
+      async (cluster) => {
+        const clients = [await cluster.openClient()]
+        while (clients.length < 30) clients.push(await cluster.openClient())
+        cluster.network.setFaults({ minDelayMs: 20, maxDelayMs: 25 })
+        const timeOf = async (prefix: string, builders: typeof clients) => {
+          const startMs = cluster.runtime.nowMs()
+          await Promise.all(builders.map(({ kv }) => kv.view(prefix).withIndex('text', String).buildIndexes()))
+          return cluster.runtime.nowMs() - startMs
+        }
+        const aloneMs = await timeOf('one/', clients.slice(0, 1))
+        expect(await timeOf('all/', clients)).to.be.below(3 * aloneMs)
+        expect(await storedEntries(cluster.node('a').kv, 'all/'), 'progress keys').to.deep.equal([])
+      },
+      { groups: 4 },
+    ))
+
   it('rewrites a unique entry only if its expiry changes', () =>
     withSimulatedCluster('a', async (cluster) => {
       const { kv } = cluster.node('a')
