@@ -307,6 +307,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * @throws RefusedError `INDEX_MISMATCH` if the store has a built index that the view does not declare, or if a function
    * returns other index keys than the one with which its index was built.
    * @throws UnavailableError `INDEX_NOT_READY` if an index is dropped in the meantime.
+   * @throws OutcomeUnknownError if it is aborted or times out during a write. Call it again.
    *
    * @example
    * await users.buildIndexes()

@@ -137,7 +137,8 @@ class IndexBuild {
 
   async #markReady(): Promise<Catalog> {
     const catalog = await this.#changeCatalog((catalog) => {
-      this.#checkedRecords(catalog)
+      // Another release may have built an index meanwhile. If each lacked one of the other, neither could write.
+      if (this.#checkedRecords(catalog).some(({ state }) => state === 'building')) this.#refuseUndeclared(catalog)
       const ready = withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
       const isCertain = (own?: Verdict) => !this.#hasSkipped && (own === 'checking' || own === 'agrees')
       return withVerdicts(ready, this.#indexes, (own) => (isCertain(own) ? 'agrees' : 'due'))
@@ -216,9 +217,7 @@ class IndexBuild {
     const set = this.#set
     const existing = set.indexesIn(catalog)
     const missing = set.declared.filter(({ name }) => !existing.some((index) => index.name === name))
-    const undeclared = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
-    for (const record of undeclared)
-      if (record.state === 'ready' || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
+    this.#refuseUndeclared(catalog, missing)
     const refused = existing.filter(({ isRefused }) => isRefused)
     const contested = refused.find(({ state }) => state === 'building')
     if (contested !== undefined && !this.#isRepair) throw set.changedError(contested)
@@ -232,6 +231,13 @@ class IndexBuild {
         next = withFields(next, [index], { builder: digestOf(index.indexKeyOf) })
     this.#indexes = set.indexesIn(next).filter((index) => this.#isRepair || !isVerified(index))
     return next
+  }
+
+  /** Throws if the view lacks an index that is built, or whose name one of the `missing` indexes needs. */
+  #refuseUndeclared({ indexes }: Catalog, missing: readonly { readonly name: string }[] = []): void {
+    const set = this.#set
+    for (const record of indexes.filter((each) => isLive(each) && !set.declarationOf(each)))
+      if (record.state === 'ready' || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
   }
 
   /** It precedes the storing of a new index, so that no writer finds that index without a running build. */

@@ -64,6 +64,16 @@ describe('a build', () => {
       expect(await statesOf(kv)).to.deep.equal(['ready', 'ready'])
     }))
 
+  it('is refused if a release with another index finishes first, and that release can write', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      await fill(kv.view('n/'), 300)
+      const views = [kv, connect(runtime)].map((store, at) => store.view('n/').withIndex(`index ${at}`, String))
+      const outcomes = await Promise.all(views.map((view) => outcomeOf(view.buildIndexes())))
+      expect(outcomes).to.have.members(['ok', 'INDEX_MISMATCH'])
+      for (const [at, view] of views.entries()) expect(await outcomeOf(view.put('new', 1))).to.equal(outcomes[at])
+      expect(await statesOf(kv)).to.have.members(['ready', 'failed'])
+    }))
+
   it('replaces a failed unique index with a secondary one of the same name', () =>
     simulate(async ({ kv }) => {
       await fill(oldOf(kv), 100)
