@@ -111,8 +111,8 @@ class IndexBuild {
   #reportLater(): void {
     this.#cancelReport = this.#runtime.schedule(progressIntervalMs, () => {
       const wait = { timeoutMs: progressTtlMs }
-      const report = this.#changeCatalog((catalog) => this.#reportProgress(catalog, wait), wait)
-      this.#reports = Promise.allSettled([this.#reports, report]).then(() => {})
+      const report = () => this.#changeCatalog((catalog) => this.#reportProgress(catalog, wait), wait)
+      this.#reports = Promise.allSettled([this.#reports, report()]).then(() => {})
       this.#reportLater()
     })
   }
