@@ -28,6 +28,7 @@ export const releaseCommits = {
   '0.2.0': '170a57d',
   '0.3.0': '0c16b7a',
   '0.4.0': 'fcedf647',
+  '0.5.0': '70d5ff11',
 } as const
 
 export type Release = keyof typeof releaseCommits
