@@ -1,6 +1,5 @@
 /** Measures indexed calls from a client of three nodes with default options, in turn with the plain calls. */
 import type { Workspace } from '../../scripts/workspace.js'
-import { getOrCreate } from '../../src/base/get-or-create.js'
 import type { CellResult } from '../load.js'
 import type { BenchOptions } from '../options.js'
 import { median } from '../report.js'
@@ -13,7 +12,7 @@ export async function measureIndexes(workspace: Workspace, options: BenchOptions
   const client = (await system.start())[0]!.process
   await client.call('index-load', {})
   const rates = new Map<string, number[]>()
-  const ratesOf = (name: string, callers = 1) => getOrCreate(rates, `${name} ${callers}`, (): number[] => [])
+  const ratesOf = (name: string, callers = 1) => rates.getOrInsertComputed(`${name} ${callers}`, (): number[] => [])
   for (let round = 1; round <= options.rounds; round++) {
     progress(`round ${round}`)
     for (const callers of [64, 1])

@@ -14,7 +14,6 @@
 
 import { detached } from '../base/detached.js'
 import type { QuorateError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import { retry } from '../base/retry.js'
 import { nextTick, type Runtime } from '../base/runtime.js'
 import type { KV, ScanOptions, WatchChange } from '../kv/kv.js'
@@ -249,7 +248,7 @@ export class SharedQueues {
   }
 
   borrow(prefix: string): SharedQueue {
-    const queue = getOrCreate(this.#queues, prefix, () => new SharedQueue(this.#kv, this.#runtime, prefix))
+    const queue = this.#queues.getOrInsertComputed(prefix, () => new SharedQueue(this.#kv, this.#runtime, prefix))
     queue.users++
     return queue
   }

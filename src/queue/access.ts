@@ -5,7 +5,6 @@
  */
 
 import { asBuffer } from '../base/bytes.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import type { Compare, KeyValue, WaitOptions } from '../kv/kv.js'
 import type { Transaction } from '../kv/transaction.js'
 import { type Page, pageOf, readPage } from './pages.js'
@@ -66,7 +65,7 @@ export class ConditionalAccess implements Access {
   }
 
   #fetch(key: string): Promise<KeyValue | undefined> {
-    return getOrCreate(this.#entries, key, () => this.#records.kv.get(key, this.options))
+    return this.#entries.getOrInsertComputed(key, () => this.#records.kv.get(key, this.options))
   }
 
   /** Each call reads again, except for the first one of a key that was fetched in advance. */

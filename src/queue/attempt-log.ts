@@ -8,7 +8,6 @@
  * 3. A timer is set only while such a count is pending.
  * 4. Memory and the number of metric series are limited, however many queues there are.
  */
-import { getOrCreate } from '../base/get-or-create.js'
 import { sharedAcrossReloads } from '../base/package-files.js'
 import { oneLine, printable } from '../base/printable.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -83,9 +82,9 @@ const logs = sharedAcrossReloads('attemptLogs', new WeakMap<object, Map<string, 
 function logOf(kv: Store, queue: string): QueueLog {
   const known = logs.get(kv)?.get(queue)
   if (known !== undefined) return known
-  const byQueue = getOrCreate(logs, kv, () => new Map<string, QueueLog>())
+  const byQueue = logs.getOrInsertComputed(kv, () => new Map<string, QueueLog>())
   const name = byQueue.size < maxQueues ? queue : otherQueues
-  return getOrCreate(byQueue, name, () => createLog(kv, name))
+  return byQueue.getOrInsertComputed(name, () => createLog(kv, name))
 }
 
 function createLog(kv: Store, queue: string): QueueLog {

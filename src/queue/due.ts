@@ -6,7 +6,6 @@
  * 2. The immediate jobs of one process sort in the order of their calls, unless its clock is set back.
  */
 
-import { getOrCreate } from '../base/get-or-create.js'
 import type { Runtime } from '../base/runtime.js'
 
 export interface Due {
@@ -25,7 +24,7 @@ const lastByRuntime = new WeakMap<Runtime, { wallClockMs: number; dueMs: number;
 /** Returns the position of an immediate job, behind those that this process has queued before. */
 export function dueNow(runtime: Runtime): Due {
   const wallClockMs = Math.floor(runtime.wallClockMs())
-  const last = getOrCreate(lastByRuntime, runtime, () => ({ wallClockMs, dueMs: -1, rank: 0 }))
+  const last = lastByRuntime.getOrInsertComputed(runtime, () => ({ wallClockMs, dueMs: -1, rank: 0 }))
   const isNewTime = wallClockMs > last.dueMs || wallClockMs < last.wallClockMs
   last.wallClockMs = wallClockMs
   last.rank = isNewTime ? 0 : (last.rank + 1) % ranksPerMs

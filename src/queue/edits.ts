@@ -10,7 +10,6 @@
  */
 
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
@@ -70,7 +69,7 @@ export class JobEditor {
   constructor(records: QueueRecords, runtime: Runtime) {
     this.#records = records
     this.#runtime = runtime
-    this.#turns = getOrCreate(turnsByStore, records.kv, () => new Turns(runtime))
+    this.#turns = turnsByStore.getOrInsertComputed(records.kv, () => new Turns(runtime))
   }
 
   /** Resolves to whether the edit has changed the job. */

@@ -8,7 +8,6 @@
  */
 import type { ArchiveStatus } from '../base/archive-types.js'
 import { messageOf, RefusedError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import type { NodeId } from '../base/node-id.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { CheckStatus } from '../cluster/check/report.js'
@@ -364,6 +363,6 @@ export function describeReleases(
   nodes: readonly { readonly id: string; readonly status: Pick<NodeStatus, 'release'> | null }[],
 ): string[] {
   const idsByRelease = new Map<string, string[]>()
-  for (const { id, status } of nodes) getOrCreate(idsByRelease, status?.release ?? 'unknown', () => []).push(id)
+  for (const { id, status } of nodes) idsByRelease.getOrInsertComputed(status?.release ?? 'unknown', () => []).push(id)
   return [...idsByRelease].map(([release, ids]) => `release ${release}: ${ids.join(', ')}`)
 }

@@ -8,7 +8,6 @@
 import { tmpdir } from 'node:os'
 import { inBackground } from '../base/background.js'
 import { ClosedError, UnavailableError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
 import type { KV } from '../kv/kv.js'
@@ -71,7 +70,7 @@ export class MemoryJobs {
 }
 
 function messengerOf(address: string, handlers: JobHandlers): JobMessenger {
-  const own = getOrCreate(handlers, address, () => new Map())
+  const own = handlers.getOrInsertComputed(address, () => new Map())
   return {
     address,
     handle: (method, handler) => void own.set(method, handler),

@@ -8,7 +8,6 @@
  */
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { RefusedError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import type { KeyValue, WaitOptions, WatchChange } from '../kv/kv.js'
 import { chunksOf, forEachChunk } from '../view/chunks.js'
 import { KeyKind, totalsBaseOf } from '../view/stored-totals.js'
@@ -68,7 +67,7 @@ export class UncheckedChanges {
 
   add(change: WatchChange): void {
     const result = change.type === 'put' ? contributionOf(this.#options.definition, change) : undefined
-    getOrCreate(this.#results, toLatin1(change.key), () => []).push(result)
+    this.#results.getOrInsertComputed(toLatin1(change.key), () => []).push(result)
     this.size++
   }
 

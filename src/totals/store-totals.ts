@@ -10,7 +10,6 @@
 import { isAsyncFunction } from 'node:util/types'
 import { fromLatin1 } from '../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
-import { getOrCreate } from '../base/get-or-create.js'
 import { describe } from '../base/options/messages.js'
 import { callback, string, waitShape } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions } from '../base/options/options.js'
@@ -118,7 +117,7 @@ export class StoreTotals {
 
   #declare(definition: Definition, record: TotalsRecord): Declaration {
     const { root, id, digest } = definition
-    const all = getOrCreate(this.#declarations, root, () => [])
+    const all = this.#declarations.getOrInsertComputed(root, () => [])
     const existing = all.find((each) => each.definition.id === id && each.definition.digest === digest)
     if (existing !== undefined) return existing
     this.#locks ??= createLocks(this.#kv, { prefix: totalsPrefix, ttlMs: electionTtlMs })

@@ -1,7 +1,6 @@
 /** Checks for the functions that a view needs to be synchronous and repeatable: schemas, codecs, indexes and totals. */
 import { createHash } from 'node:crypto'
 import { types } from 'node:util'
-import { getOrCreate } from '../base/get-or-create.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
 import { leavesOf } from './value-contents.js'
 
@@ -16,7 +15,7 @@ const digests = new WeakMap<object, string>()
 /** Identifies the text of a function. What the function calls or captures is not part of it. */
 export function digestOf(declared: ValueFunction): string {
   const hash = () => createHash('sha256').update(Function.prototype.toString.call(declared)).digest('base64url')
-  return getOrCreate(digests, declared, () => hash().slice(0, 12))
+  return digests.getOrInsertComputed(declared, () => hash().slice(0, 12))
 }
 
 /**

@@ -12,7 +12,6 @@
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
-import { getOrCreate } from '../../../src/base/get-or-create.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
@@ -141,7 +140,7 @@ class Watcher {
     const missing: [string, KnownWrite][] = []
     for (const [key, writes] of checker.writes) {
       if (!this.#isInRange(key)) continue
-      if (getOrCreate(this.#shards, key, () => shardOf(fromLatin1(key), plan.shards)) !== shard) continue
+      if (this.#shards.getOrInsertComputed(key, () => shardOf(fromLatin1(key), plan.shards)) !== shard) continue
       for (const write of writes) if (write.revision > after && write.revision <= upTo) missing.push([key, write])
     }
     return missing

@@ -7,7 +7,6 @@
  * 2. The names alone show which restore points exist, and which segments each of them needs.
  */
 import { Reader, Writer } from '../../base/codec.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { formatDateMs, parseDateMs } from '../../base/runtime.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { badArchive, type Envelope } from './envelope.js'
@@ -125,7 +124,7 @@ export class Timeline {
   /** Selects the segments from the number `from` to `last`. Where a number has several, the next one's link decides. */
   async chain(segments: readonly SegmentInfo[], from: number, last: SegmentInfo): Promise<SegmentInfo[]> {
     const bySequence = new Map<number, SegmentInfo[]>()
-    for (const segment of segments) getOrCreate(bySequence, segment.sequence, () => []).push(segment)
+    for (const segment of segments) bySequence.getOrInsertComputed(segment.sequence, () => []).push(segment)
     const chain = [last]
     for (let sequence = last.sequence - 1; sequence >= from; sequence--) {
       let found = bySequence.get(sequence) ?? []

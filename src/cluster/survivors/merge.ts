@@ -12,7 +12,6 @@ import { type BackupPart, RestoreInProgressError, writeBackup } from '../../back
 import { GroupBackup } from '../../backup/group-backup.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { CorruptionError, RefusedError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { type MemberId, memberId } from '../../base/node-id.js'
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -163,7 +162,7 @@ async function chooseReplicas(survivors: readonly Survivor[], runtime: Runtime, 
   for (const survivor of survivors) {
     skipped.push(...survivor.corrupt.map((each) => ({ location: survivor.location, ...each })))
     for (const replica of survivor.replicas)
-      getOrCreate(byGroup, replica.record.group, () => []).push({ ...replica, survivor })
+      byGroup.getOrInsertComputed(replica.record.group, () => []).push({ ...replica, survivor })
   }
   byGroup.delete(metaGroup)
   const chosen: BestReplica[] = []

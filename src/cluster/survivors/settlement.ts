@@ -8,7 +8,6 @@
  * 2. A transaction whose shards are all current is never in doubt.
  */
 import { fromLatin1 } from '../../base/bytes.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { batchVersion, CommandType, readBatch } from '../../protocol/entries/command.js'
 import { readStep, type Step, StepAction, StepMark } from '../../protocol/entries/commit-step.js'
 import { isMoveEntry, MoveAction, readMoveEntry } from '../../protocol/entries/move-entry.js'
@@ -125,8 +124,7 @@ export function settleTransactions(
   const unfinished = groups.flatMap(({ replayed, traces }) => {
     const own = unfinishedIn(replayed, owners)
     for (const { id, shard, provesCommit, keys } of [...traces, ...own]) {
-      const evidence = getOrCreate(
-        known,
+      const evidence = known.getOrInsertComputed(
         id,
         (): Evidence => ({ isCommitted: false, keys: [], seenIn: new Set(), keptIn: new Set(), provenIn: new Set() }),
       )

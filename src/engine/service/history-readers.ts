@@ -7,7 +7,6 @@
  * 2. A leader that has inherited a shard's history releases none of it before its readers have had time to call.
  * 3. The number of readers is limited.
  */
-import { getOrCreate } from '../../base/get-or-create.js'
 import { encodeReleaseEntry } from '../../protocol/entries/history-entries.js'
 import { maxPollWaitMs, readerGraceMs, type WatchRequest } from '../../protocol/messages/watch-protocol.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
@@ -88,7 +87,7 @@ export class HistoryReaders {
 
   #leadershipOf(replica: ServedReplica): Leadership {
     if (this.#leaderships.get(replica)?.term !== replica.term) this.#leaderships.delete(replica)
-    return getOrCreate(this.#leaderships, replica, () => ({
+    return this.#leaderships.getOrInsertComputed(replica, () => ({
       term: replica.term,
       readers: new Map(),
       shards: new Map(),

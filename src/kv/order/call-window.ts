@@ -10,7 +10,6 @@
  *    full window, and a call that succeeds quickly removes those that have waited far longer.
  * 4. Calls with the same key are admitted in their order.
  */
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 
 const minSize = 16
@@ -167,7 +166,7 @@ export class CallWindow {
 
   #enqueue(call: Call): Promise<void> {
     this.#waiting.add(call)
-    if (call.key !== undefined) getOrCreate(this.#waitingByKey, call.key, () => new Set()).add(call)
+    if (call.key !== undefined) this.#waitingByKey.getOrInsertComputed(call.key, () => new Set()).add(call)
     this.#cancelProbe ??= this.#runtime.schedule(probeIntervalMs, () => this.#probe())
     return new Promise((resolve) => {
       call.admit = resolve

@@ -17,7 +17,6 @@ import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { detached } from '../../base/detached.js'
 import { UnavailableError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { type Access, accessOf, type Footprint, type Ticket } from '../../protocol/keys/footprint.js'
@@ -312,6 +311,6 @@ function relatedCalls<Call extends { readonly footprint: KeyAccess }>(
   for (const [at, { reads, writes }] of accesses.entries())
     for (const { name } of [...reads, ...writes]) parents[rootOf(at)] = rootOf(writerOf.get(name) ?? at)
   const sets = new Map<number, Call[]>()
-  for (const [at, call] of calls.entries()) getOrCreate(sets, rootOf(at), () => []).push(call)
+  for (const [at, call] of calls.entries()) sets.getOrInsertComputed(rootOf(at), () => []).push(call)
   return [...sets.values()]
 }

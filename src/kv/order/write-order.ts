@@ -13,7 +13,6 @@
  */
 import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
 import { type AwaitWithin, createAwaitWithin, stepOptions } from '../calls/kv-conveniences.js'
 import type { ExtendedKV } from '../extended-kv.js'
@@ -75,7 +74,7 @@ export class WriteOrder {
   readonly #open = new Map<string, Call[]>()
 
   static of(kv: ExtendedKV): WriteOrder {
-    return getOrCreate(orders, kv, () => new WriteOrder(kv))
+    return orders.getOrInsertComputed(kv, () => new WriteOrder(kv))
   }
 
   constructor(kv: ExtendedKV) {

@@ -6,7 +6,6 @@
  * 2. A URL that is not one of S3 is refused, and is never taken for a path.
  */
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { JobStorageOptions } from '../../base/urls.js'
 import { isUrl } from '../../base/urls.js'
 import { loadS3 } from '../../objects/open.js'
@@ -47,7 +46,7 @@ export class ObjectAccess {
       )
     const settings = s3SettingsOf(url, this.options)
     const { openBucket } = await loadS3()
-    const bucket = getOrCreate(this.#buckets, settings.bucket, () => openBucket(settings))
+    const bucket = this.#buckets.getOrInsertComputed(settings.bucket, () => openBucket(settings))
     await bucket.client.prepare()
     return { bucket, key: settings.key }
   }

@@ -9,7 +9,6 @@
 import { constants } from 'node:fs'
 import { basename, dirname, extname, join, normalize, relative } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { InputFormat } from '../api/input.js'
 import type { FileState } from './file-sources.js'
@@ -77,7 +76,7 @@ class TableCache {
   }
 
   async statusOf(table: Table, path: string): Promise<FileStatus> {
-    const test = await getOrCreate(this.#tests, table.directory, () => currentFileTest(this.#fs, table))
+    const test = await this.#tests.getOrInsertComputed(table.directory, () => currentFileTest(this.#fs, table))
     return test(relative(table.directory, await this.#resolveLinks(path)))
   }
 

@@ -9,7 +9,6 @@
 import { posix, resolve, sep } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { isUrl, originOf } from '../../base/urls.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { InputFormat } from '../api/input.js'
@@ -66,7 +65,7 @@ async function listUrl(url: string, options: ListOptions): Promise<FileState[]> 
       const { dir, base } = posix.parse(path)
       const isOwnOutput = output !== undefined && isBelow(output, origin + path)
       if (path !== named && parseObjectName(base)?.isPart) {
-        const committed = await getOrCreate(manifests, dir, () => committedParts(fileSystem, dir))
+        const committed = await manifests.getOrInsertComputed(dir, () => committedParts(fileSystem, dir))
         // After a takeover, the job's own output may hold unfinished parts.
         if (!committed && !isOwnOutput) unreadable(dir, new Error('the job that writes it has not succeeded'))
         if (!committed?.has(base)) continue

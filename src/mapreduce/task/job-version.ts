@@ -7,7 +7,6 @@
  */
 import { createHash } from 'node:crypto'
 import { readFile } from 'node:fs/promises'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { moduleUrl, packageFileUrl } from '../../base/package-files.js'
 import { protocol } from '../../base/protocol.js'
 
@@ -28,7 +27,7 @@ export async function versionOf(name: string, url: string, cache: SourceCache = 
   const urls = new Set([url])
   // The loop also visits the URLs that it adds, each of them once.
   for (const each of urls) {
-    const file = await getOrCreate(cache, each, () => readSource(each))
+    const file = await cache.getOrInsertComputed(each, () => readSource(each))
     hash.update(file?.digest ?? '')
     for (const imported of file?.imports ?? []) urls.add(imported)
   }

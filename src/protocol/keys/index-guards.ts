@@ -7,7 +7,6 @@
  *    safe.
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
-import { getOrCreate } from '../../base/get-or-create.js'
 
 /** The protocol version from which replicas keep guards, and clients have their puts checked. */
 export const guardProtocolVersion = 5
@@ -64,7 +63,7 @@ export class GuardSet<Guard extends IndexGuard = IndexGuard> {
   }
 
   #count(prefix: string, change: number): void {
-    const endings = getOrCreate(this.#endings, prefix.length, () => new Map<number, number>())
+    const endings = this.#endings.getOrInsertComputed(prefix.length, () => new Map<number, number>())
     const last = prefix.charCodeAt(prefix.length - 1)
     const count = (endings.get(last) ?? 0) + change
     if (count > 0) endings.set(last, count)

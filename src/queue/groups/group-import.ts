@@ -9,7 +9,6 @@
 
 import { isUtf8 } from 'node:buffer'
 import { asBuffer, toLatin1 } from '../../base/bytes.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { runtimeOf } from '../../base/runtime.js'
 import { tagOfString } from '../../protocol/keys/sharding.js'
 import type { Store } from '../../view/store.js'
@@ -67,7 +66,7 @@ export class GroupImport {
   }
 
   #open(name: string) {
-    return getOrCreate(this.#queues, name, () => {
+    return this.#queues.getOrInsertComputed(name, () => {
       const [records, runtime] = [new QueueRecords(this.#kv, name), runtimeOf(this.#kv)]
       const context = { records, runtime, configuration: new StoredConfiguration(records, runtime) }
       const writer = new GroupWriter(context)

@@ -9,7 +9,6 @@
  */
 
 import { InvalidArgumentError, NoSpaceError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { type Edit, type EditOptions, JobEditor } from '../edits.js'
 import { idPrefixOf } from '../ids.js'
 import { GroupChange, type GroupContext } from './group-change.js'
@@ -57,7 +56,7 @@ export class GroupWriter {
     this.#context = context
     this.#readAhead = new ReadAhead(context.runtime)
     this.#editor = new JobEditor(context.records, context.runtime)
-    this.#open = getOrCreate(openByStore, context.records.kv, () => new Map())
+    this.#open = openByStore.getOrInsertComputed(context.records.kv, () => new Map())
   }
 
   async run<Result>(group: string, options: StepOptions, step: Step<Result>): Promise<Committed<Result>> {

@@ -9,7 +9,6 @@
  * 3. Writers cannot starve a call, because it reads from a snapshot after `maxRounds`.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { stepOptions } from '../../kv/calls/kv-conveniences.js'
 import type { KeyValue, ReadOptions, ReadPosition } from '../../kv/kv.js'
 import { isSnapshotLost, type SnapshotBackend } from '../../kv/snapshots/source.js'
@@ -87,7 +86,7 @@ export class ConsistentReads {
   /** Returns the reads that must be repeated: all those of each group in which a key has changed. */
   async #findOutdated(reads: readonly KeyRead[], options: ReadOptions): Promise<KeyRead[]> {
     const groups = new Map<number, KeyRead[]>()
-    for (const read of reads) getOrCreate(groups, read.group, () => []).push(read)
+    for (const read of reads) groups.getOrInsertComputed(read.group, () => []).push(read)
     const verdicts = [...groups].map(async ([group, own]) => {
       const areValid = await Promise.all(partsOf(own).map((part) => this.#areValid(group, part, options)))
       return areValid.includes(false) ? own : []

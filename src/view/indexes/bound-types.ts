@@ -9,7 +9,6 @@
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { KeyValue, ScanOptions } from '../../kv/kv.js'
 import { type Bounds, decodeParts, type EncodedRange, encodeParts, escapeBraces, typeOfPart } from '../key-parts.js'
 import type { Catalog } from './catalog.js'
@@ -69,7 +68,7 @@ async function findOtherType(
   evidence: TypeEvidence,
 ): Promise<unknown> {
   const type = typeOfPart(parts[at])
-  const found = getOrCreate(foundTypes, evidence.catalog, () => new Set<string>())
+  const found = foundTypes.getOrInsertComputed(evidence.catalog, () => new Set<string>())
   const id = `${at} ${type.name} ${index.name}`
   if (found.has(id)) return undefined
   const leading = encodeParts(parts.slice(0, at))

@@ -10,7 +10,6 @@
  */
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { printableKey } from '../../base/printable.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyValue } from '../../kv/kv.js'
@@ -154,7 +153,7 @@ export function cacheCatalog(
   const text = entry && toLatin1(entry.value)
   if (before !== undefined && before.text === text) return before.catalog
   const catalog = parseCatalog(entry)
-  const cache = getOrCreate(caches, store, () => new Map<string, CachedCatalog>())
+  const cache = caches.getOrInsertComputed(store, () => new Map<string, CachedCatalog>())
   cache.delete(root)
   cache.set(root, { text, catalog })
   if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)

@@ -10,7 +10,6 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { guardsOf } from '../../kv/guard-backend.js'
 import type { KV, WaitOptions } from '../../kv/kv.js'
 import type { IndexGuard } from '../../protocol/keys/index-guards.js'
@@ -34,7 +33,7 @@ const shared = new WeakMap<object, Map<string, Promise<unknown>>>()
  * still had no effect, so they get an UnavailableError.
  */
 export function sharedStep<Result>(store: object, id: string, run: () => Promise<Result>): Promise<Result> {
-  const running = getOrCreate(shared, store, () => new Map<string, Promise<unknown>>())
+  const running = shared.getOrInsertComputed(store, () => new Map<string, Promise<unknown>>())
   const start = () =>
     run()
       .finally(() => running.delete(id))
@@ -44,7 +43,7 @@ export function sharedStep<Result>(store: object, id: string, run: () => Promise
           cause,
         })
       })
-  return getOrCreate(running, id, start) as Promise<Result>
+  return running.getOrInsertComputed(id, start) as Promise<Result>
 }
 
 /** Whether a view has an index whose guard may be missing, and the store can keep guards. */

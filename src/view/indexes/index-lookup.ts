@@ -11,7 +11,6 @@
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { waitShape } from '../../base/options/option-kinds.js'
 import { checkOptions } from '../../base/options/options.js'
 import { publicMethods, withBufferedItems } from '../../base/public-calls.js'
@@ -221,7 +220,12 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const written = new Map<object, KeyValue>()
     // The next one is at the end.
     const own = (this.#own?.within(range) ?? [])
-      .map(({ position, write }): Positioned => [position, getOrCreate(written, write, () => bufferedEntry(write)!)])
+      .map(
+        ({ position, write }): Positioned => [
+          position,
+          written.getOrInsertComputed(write, () => bufferedEntry(write)!),
+        ],
+      )
       .reverse()
     const hits: Positioned[] = []
     const takeHits = () => {

@@ -6,7 +6,6 @@
 
 import { copyOf, fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
@@ -107,7 +106,7 @@ export class IndexSet {
 
   /** Returns the indexes that a write through this view maintains. */
   indexesIn(catalog: Catalog): readonly MaintainedIndex[] {
-    return getOrCreate(this.#matched, catalog, () =>
+    return this.#matched.getOrInsertComputed(catalog, () =>
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
         if (declared === undefined) return []
@@ -133,8 +132,8 @@ export class IndexSet {
     if (value == null) return noPositions
     const compute = () => this.#apply(index, name, value, (subject) => computePositions(index, subject))
     if (!index.isMulti) return compute()
-    const known = getOrCreate(this.#computed, value, () => new Map<string, Positions | Error>())
-    const result = getOrCreate(known, `${index.name}\0${name}`, () => {
+    const known = this.#computed.getOrInsertComputed(value, () => new Map<string, Positions | Error>())
+    const result = known.getOrInsertComputed(`${index.name}\0${name}`, () => {
       try {
         return compute()
       } catch (error) {
@@ -189,8 +188,8 @@ export class IndexSet {
 
   /** The result is cached, because the prefetch, the lookups and the commit of an attempt all need it. */
   positionsOfWrite(index: IndexDeclaration, write: KeyWrite): Positions {
-    const known = getOrCreate(this.#written, write, () => new Map())
-    return getOrCreate(known, index.name, () => this.positionsToStore(index, write.name, write.value))
+    const known = this.#written.getOrInsertComputed(write, () => new Map())
+    return known.getOrInsertComputed(index.name, () => this.positionsToStore(index, write.name, write.value))
   }
 
   relativeName(name: string): string {

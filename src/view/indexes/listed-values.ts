@@ -5,7 +5,6 @@
  * Invariant: only values with many index keys are kept, and only up to a total size.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import type { KeyValue } from '../../kv/kv.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { copyEntry } from '../../kv/transactions/prediction.js'
@@ -76,7 +75,7 @@ export class ListedValues {
     if (!this.#index.isMulti) return format.decode(entry)
     const decodeCopy = () => format.decode(copyEntry(entry, entry.key, Buffer.from(entry.value)))
     if (!this.#isWide(toLatin1(entry.key), entry)) return decodeCopy()
-    const { key, value } = getOrCreate(this.#decoded, entry.value, decodeCopy)
+    const { key, value } = this.#decoded.getOrInsertComputed(entry.value, decodeCopy)
     return copyEntry(entry, key, value)
   }
 }

@@ -3,7 +3,6 @@
  *
  * Invariant: it takes in each write once, so a transaction that alternates writes and lookups takes linear time.
  */
-import { getOrCreate } from '../../base/get-or-create.js'
 import { SortedBag } from '../../base/sorted-keys.js'
 import type { BufferedWrite } from '../../kv/transactions/backend.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
@@ -32,8 +31,8 @@ export class OwnEntries {
   readonly #names = new Map<string, number>()
 
   static of(attempt: BufferedTransaction, set: IndexSet, index: IndexDeclaration): OwnEntries {
-    const all = getOrCreate(byAttempt, attempt, () => new Map<string, OwnEntries>())
-    return getOrCreate(all, set.root + index.name, () => new OwnEntries(attempt, set, index))
+    const all = byAttempt.getOrInsertComputed(attempt, () => new Map<string, OwnEntries>())
+    return all.getOrInsertComputed(set.root + index.name, () => new OwnEntries(attempt, set, index))
   }
 
   constructor(attempt: BufferedTransaction, set: IndexSet, index: IndexDeclaration) {
@@ -71,10 +70,10 @@ export class OwnEntries {
   }
 
   #list(write: BufferedWrite): void {
-    getOrCreate(this.#names, write.name, () => this.#names.size)
+    this.#names.getOrInsertComputed(write.name, () => this.#names.size)
     for (const [position, indexKey] of this.#set.positionsOfWrite(this.#index, write)) {
       if (!this.#entries.has(position)) this.#positions.add(position)
-      getOrCreate(this.#entries, position, () => new Map()).set(write.name, { position, indexKey, write })
+      this.#entries.getOrInsertComputed(position, () => new Map()).set(write.name, { position, indexKey, write })
     }
   }
 }

@@ -10,7 +10,6 @@
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { isTransient } from '../../base/retry.js'
 import { type Cancel, type Runtime, runtimeOf } from '../../base/runtime.js'
 import type { DecodingWatch } from '../../kv/kv.js'
@@ -111,7 +110,7 @@ const refreshers = new WeakMap<object, Refresher>()
 
 /** Calls `refresh` at least once per interval, until the returned function is called. */
 export function refreshEvery(store: object, intervalMs: number, refresh: () => void): Cancel {
-  const { loop, intervals } = getOrCreate(refreshers, store, () => createRefresher(store))
+  const { loop, intervals } = refreshers.getOrInsertComputed(store, () => createRefresher(store))
   intervals.set(refresh, intervalMs)
   loop.wakeWithin(intervalMs)
   return () => {

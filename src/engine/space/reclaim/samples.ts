@@ -8,7 +8,6 @@
  */
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import type { DatabaseReader } from '../../storage/leveldb/database.js'
 import { tableName } from '../../storage/leveldb/file-names.js'
 import type { TableDescription } from '../../storage/leveldb/manifest.js'
@@ -106,7 +105,7 @@ function samplerOf(block: Buffer): (fraction: number) => Sample {
     const [stored, value] = entries.find(([, value]) => value.byteOffset + value.length > end) ?? entries.at(-1)!
     const key = userKeyOf(stored)
     // The entry's type follows its key.
-    return getOrCreate(samples, value, () => new Sample(key, stored[key.length] === 0 ? null : value))
+    return samples.getOrInsertComputed(value, () => new Sample(key, stored[key.length] === 0 ? null : value))
   }
 }
 

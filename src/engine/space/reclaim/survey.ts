@@ -10,7 +10,6 @@
 import { open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CorruptionError } from '../../../base/errors.js'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import { verifyTable } from '../../storage/leveldb/corruption/verify-files.js'
 import type { DatabaseReader } from '../../storage/leveldb/database.js'
 import { ignoreMissing, isMissing, logName, logsAmong, tableName } from '../../storage/leveldb/file-names.js'
@@ -91,7 +90,10 @@ export class Survey {
   /** Returns checked samples of a table, or none if it cannot be read. */
   async samplesOf(table: TableDescription, count = samplesPerTable): Promise<Sample[]> {
     if (this.#corrupt.has(table.number)) return []
-    const samples = getOrCreate(this.#samples, table.number, () => new TableSamples(this.#options.location, table))
+    const samples = this.#samples.getOrInsertComputed(
+      table.number,
+      () => new TableSamples(this.#options.location, table),
+    )
     if (this.#samples.size > maxSampledTables) this.#samples.delete(this.#samples.keys().next().value!)
     return samples
       .take(count)

@@ -7,7 +7,6 @@
  */
 
 import type { Reader } from '../../../base/codec.js'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
 import type { ReadOptions, WaitOptions } from '../../../kv/kv.js'
 import {
@@ -129,7 +128,7 @@ class ClusterSource implements SnapshotSource {
     const byGroup = new Map<number, (ReadKey & { readonly at: number })[]>()
     for (const [at, key] of keys.entries()) {
       const shard = shardOf(key, this.#context.router.shards)
-      getOrCreate(byGroup, this.#groupOf(shard), () => []).push({ shard, key, at })
+      byGroup.getOrInsertComputed(this.#groupOf(shard), () => []).push({ shard, key, at })
     }
     const results = new Array<Result>(keys.length)
     const reads = [...byGroup].map(async ([group, own]) => {
@@ -149,7 +148,7 @@ class ClusterSource implements SnapshotSource {
       const only = shardOfRange(range.gte, range.lt, router.shards)
       for (const shard of only === undefined ? shardsOfRange(whole, router.shards) : [only])
         if (onlyShard === undefined || shard === onlyShard)
-          getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
+          groups.getOrInsertComputed(this.#groupOf(shard), () => []).push(shard)
       return groups
     }
     return { limits, shardsByGroup, fetch: (group, request) => this.#groups.get(group)!.page(request, options) }

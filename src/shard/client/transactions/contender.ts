@@ -9,7 +9,6 @@
 
 import { toLatin1 } from '../../../base/bytes.js'
 import { RefusedError } from '../../../base/errors.js'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import { backoff, jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -102,7 +101,7 @@ export class Contender {
     const groups = new Map<number, GroupAccess>()
     const accessTo = (shard: number) => {
       const create = (): GroupAccess => ({ shards: new Set(), reads: [], writes: [], ranges: [] })
-      const access = getOrCreate(groups, requests.router.groupOf(shard), create)
+      const access = groups.getOrInsertComputed(requests.router.groupOf(shard), create)
       access.shards.add(shard)
       return access
     }

@@ -9,7 +9,6 @@
  */
 
 import { inBackground } from '../../../base/background.js'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import { StepAction, StepOutcome } from '../../../protocol/entries/commit-step.js'
 import type {
@@ -46,7 +45,7 @@ export class Resolver implements TransactionRecovery {
       return
     }
     if (home === undefined) return
-    getOrCreate(this.#finished, home, () => []).push(id)
+    this.#finished.getOrInsertComputed(home, () => []).push(id)
     this.#cancelForget ??= this.#runtime.schedule(forgetDelayMs, () => this.#forget())
   }
 

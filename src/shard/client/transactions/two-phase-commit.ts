@@ -13,7 +13,6 @@
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
 import { NoSpaceError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../../base/errors.js'
-import { getOrCreate } from '../../../base/get-or-create.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -152,7 +151,8 @@ export class TwoPhaseCommit {
   async registerLeases({ writes }: AttemptFootprint, remaining: Remaining): Promise<void> {
     const shards = new Map<LeaseHandle, Set<number>>()
     for (const { name, lease } of writes)
-      if (lease !== undefined) getOrCreate(shards, lease, () => new Set()).add(this.#options.requests.shardOf(name))
+      if (lease !== undefined)
+        shards.getOrInsertComputed(lease, () => new Set()).add(this.#options.requests.shardOf(name))
     const options = remaining()
     await Promise.all([...shards].flatMap(([lease, own]) => [...own].map((shard) => lease.attach(shard, options))))
   }
@@ -214,14 +214,15 @@ export class TwoPhaseCommit {
     const partOf = (name: string) => {
       const shard = requests.shardOf(name)
       const isWithHome = isHomeAlone ? shard === home : router.groupOf(shard) === router.groupOf(home)
-      return getOrCreate(isWithHome ? committed : prepared, shard, emptyFootprint)
+      return (isWithHome ? committed : prepared).getOrInsertComputed(shard, emptyFootprint)
     }
     for (const read of footprint.reads) partOf(read.name).reads.push(read)
     for (const write of footprint.writes) partOf(write.name).writes.push(write)
     const isOneStep = prepared.size === 0 && !isHomeAlone
     const scanned = isOneStep ? scannedIn(router.groupOf(home), footprint) : undefined
     for (const range of scanned ? [] : footprint.ranges)
-      for (const shard of requests.shardsOf(range)) getOrCreate(prepared, shard, emptyFootprint).ranges.push(range)
+      for (const shard of requests.shardsOf(range))
+        prepared.getOrInsertComputed(shard, emptyFootprint).ranges.push(range)
     for (const part of prepared.values()) part.ranges = widened(part.ranges, maxLockedRangeBytes / prepared.size)
     return { parts: listOf(committed), scanned, toPrepare: listOf(prepared) }
   }

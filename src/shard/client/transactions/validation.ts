@@ -4,7 +4,6 @@
  * Invariant: validation starts after the last read has finished. If every read is still current at its validation, all
  * were current together at the moment in between, and that is the transaction's point in time.
  */
-import { getOrCreate } from '../../../base/get-or-create.js'
 import type { AttemptFootprint, Conflict, Remaining } from '../../../kv/transactions/backend.js'
 import type { Validation } from '../../../protocol/messages/transaction-protocol.js'
 import { ShardsMovedError } from '../operations.js'
@@ -25,7 +24,7 @@ export async function validateReads(
 ): Promise<Conflict | null> {
   const groups = new Map<number, GroupReads>()
   const readsIn = (group: number) =>
-    getOrCreate(groups, group, () => ({ shards: new Set<number>(), reads: [], ranges: [] }))
+    groups.getOrInsertComputed(group, () => ({ shards: new Set<number>(), reads: [], ranges: [] }))
   for (const read of reads) {
     readsIn(read.group).reads.push(read)
     readsIn(read.group).shards.add(requests.shardOf(read.name))
