@@ -2,7 +2,6 @@
  * Compiles and runs the examples of the last release's manual on the current build.
  *
  * Invariant: an example is left out only if test/docs runs the same code, with the same setup and expected output.
- * Only the name of the store's variable may differ.
  */
 import { rmSync } from 'node:fs'
 import { expect } from 'chai'
@@ -29,11 +28,6 @@ import {
 
 const pagePaths = ['README.md', 'bench/*.md', 'docs/*.md', 'examples/*.md', ':!docs/reference/api', ':!docs/internals']
 
-/** The name by which the release's pages refer to their store. */
-const variable = 'node'
-const renamed = (code: string): string => code.replace(new RegExp(`${variable}\\b`, 'g'), 'store')
-const differ = (released: string, current: string): boolean => renamed(released) !== renamed(current)
-
 async function inProject(work: (project: string) => Promise<void>): Promise<void> {
   const project = createReaderProject()
   await work(project).finally(() => rmSync(project, { recursive: true, force: true }))
@@ -41,14 +35,14 @@ async function inProject(work: (project: string) => Promise<void>): Promise<void
 
 describe(`the manual of ${lastRelease}`, function () {
   this.timeout(600_000)
-  const runPage = usePageRunner(variable)
+  const runPage = usePageRunner()
   const setups = releasedTexts('.', 'test/docs/setups')
   const sources = releasedTexts('@example', 'src/*.ts')
   const releasedSetupOf = (page: string) => setups.get(setupFileOf(page)) ?? ''
   const changedPages = new Map(
     [...releasedTexts('^ *```(js|ts|sh)$', ...pagePaths)].filter(([page, text]) => {
       if (!pages.includes(page)) return true
-      return differ(programOf(text), programOf(read(page))) || differ(releasedSetupOf(page), setupOf(page))
+      return programOf(text) !== programOf(read(page)) || releasedSetupOf(page) !== setupOf(page)
     }),
   )
 
@@ -62,7 +56,7 @@ describe(`the manual of ${lastRelease}`, function () {
         exampleExceptions.filter(({ file }) => file === page),
         async (exceptions) => {
           const text = amended(page, original, exceptions)
-          expect(diagnostics(modulesOf([[page, codeBlocksOf(text)]], variable))).to.deep.equal([])
+          expect(diagnostics(modulesOf([[page, codeBlocksOf(text)]]))).to.deep.equal([])
           await runPage(page, text, releasedSetupOf(page))
         },
       ),
@@ -72,8 +66,8 @@ describe(`the manual of ${lastRelease}`, function () {
     checkWith(
       exampleExceptions.filter(({ file }) => sources.has(file)),
       async (exceptions) => {
-        const current = new Set(sourceExamples().map(({ code }) => renamed(code)))
-        const isChanged = ({ code }: Example) => !current.has(renamed(code))
+        const current = new Set(sourceExamples().map(({ code }) => code))
+        const isChanged = ({ code }: Example) => !current.has(code)
         const examples = [...sources].flatMap(([file, text]) => examplesIn(file, amended(file, text, exceptions)))
         expect(examples).to.not.be.empty
         if (!examples.some(isChanged)) return

@@ -49,8 +49,8 @@ export function diagnostics(modules: ReadonlyMap<string, string>): string[] {
 }
 
 /** Returns the scripts of the pages and the declarations that they assume, by file name. */
-export function modulesOf(pages: readonly (readonly [string, CodeBlock[]])[], variable = 'store'): Map<string, string> {
-  const modules = new Map([['globals.ts', `export {}\ndeclare global { const ${variable}: import('quorate').Node }\n`]])
+export function modulesOf(pages: readonly (readonly [string, CodeBlock[]])[]): Map<string, string> {
+  const modules = new Map([['globals.ts', "export {}\ndeclare global { const store: import('quorate').Node }\n"]])
   // Empty lines before the code make a diagnostic name the line of the page.
   for (const [page, blocks] of pages)
     for (const { file, line, language, code } of blocks.filter(isScript))

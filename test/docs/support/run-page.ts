@@ -33,12 +33,9 @@ function toJavaScript({ language, code }: CodeBlock): string {
   return ts.transpileModule(code, { compilerOptions }).outputText
 }
 
-function usesWithoutDeclaring(code: string, variable: string): boolean {
+function usesUndeclaredStore(code: string): boolean {
   const withoutComments = code.replace(/(?:^|\s)\/[/*].*/g, '')
-  return (
-    new RegExp(`(?<![.\\w])${variable}[.,)]`).test(withoutComments) &&
-    !new RegExp(`\\b(?:const|let|using) ${variable}\\b`).test(code)
-  )
+  return /(?<![.\w])store[.,)]/.test(withoutComments) && !/\b(?:const|let|using) store\b/.test(code)
 }
 
 /** Runs pages one at a time, in one reader's project and one script host. */
@@ -49,12 +46,7 @@ class PageRunner {
     PATH: `${join(this.#project, 'node_modules/.bin')}${delimiter}${process.env.PATH}`,
     TEST_SUPPORT: new URL('../../support/', import.meta.url).href,
   }
-  readonly #variable: string
   #host: Interpreter | undefined
-
-  constructor(variable: string) {
-    this.#variable = variable
-  }
 
   /**
    * Runs a page in a new directory of the project, and rejects with the page and line of the first block that fails or
@@ -76,9 +68,8 @@ class PageRunner {
 
     let shell: Interpreter | undefined
     const runScript = (name: string, code: string, place: string): Promise<string> => {
-      const variable = this.#variable
-      const usesStore = usesWithoutDeclaring(code, variable)
-      return this.#ask({ path: save(name, code), variable, usesStore, listen: `127.0.0.1:${nodePort}` }, place)
+      const usesStore = usesUndeclaredStore(code)
+      return this.#ask({ path: save(name, code), usesStore, listen: `127.0.0.1:${nodePort}` }, place)
     }
     const runShell = (name: string, code: string, place: string): Promise<string> => {
       const env = { ...this.#env, BASH_ENV: './.setup.sh' }
@@ -136,12 +127,12 @@ class PageRunner {
   }
 }
 
-/** Gives the tests of the current suite one runner. `variable` is the name by which the pages refer to their store. */
-export function usePageRunner(variable = 'store'): (page: string, text?: string, setup?: string) => Promise<void> {
+/** Gives the tests of the current suite one runner. */
+export function usePageRunner(): (page: string, text?: string, setup?: string) => Promise<void> {
   let runner: PageRunner | undefined
   after(() => runner?.close())
   return (...page) => {
-    runner ??= new PageRunner(variable)
+    runner ??= new PageRunner()
     return runner.run(...page)
   }
 }

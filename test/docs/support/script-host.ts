@@ -18,9 +18,7 @@ import { tcp } from 'quorate/transport/tcp'
 interface ModuleRequest {
   /** A module to import, in the page's directory. If it exports `close`, that is called at the end of the page. */
   readonly path: string
-  /** The variable that holds the page's store. */
-  readonly variable: string
-  /** Whether the module uses that variable without declaring it. */
+  /** Whether the module uses the variable `store` without declaring it. */
   readonly usesStore: boolean
   /** The address for that store. */
   readonly listen: string
@@ -33,14 +31,14 @@ const environment = { ...process.env }
 const globals = globalThis as Record<string, unknown>
 const closers: (() => PromiseLike<unknown>)[] = []
 
-async function runModule({ path, variable, usesStore, listen }: ModuleRequest): Promise<void> {
+async function runModule({ path, usesStore, listen }: ModuleRequest): Promise<void> {
   process.chdir(dirname(path))
-  closers.push(async () => delete globals[variable])
-  if (usesStore && globals[variable] === undefined) {
+  closers.push(async () => delete globals.store)
+  if (usesStore && globals.store === undefined) {
     const options = { id: 'a', location: './default-node', bootstrap: true, thread: false }
     const node = await openNode({ ...options, transport: tcp({ listen }) })
     await node.ready()
-    globals[variable] = node
+    globals.store = node
     closers.unshift(() => node.close())
   }
   const { close } = (await import(pathToFileURL(path).href)) as { close?: () => Promise<void> }
