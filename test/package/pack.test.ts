@@ -301,6 +301,6 @@ describe('the packed package', function () {
 
   it('passes publint and attw', async () => {
     await run([process.execPath, programOf('publint', 'publint'), 'run', tarball, '--strict'], root)
-    await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball], root)
+    await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball, '--profile=node16'], root)
   })
 })

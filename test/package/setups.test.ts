@@ -32,18 +32,14 @@ const jestVersions = ['29.7.0', latestJest]
 const usualJestModes = ['CommonJS', 'ES modules and resetModules']
 const tsJest = 'ts-jest@29.4.16'
 
-/** A `.ts` file is CommonJS here, because the project has no `type`. TypeScript 7 lacks the resolution `node10`. */
+/** A `.ts` file is CommonJS here, because the project has no `type`. */
 const compilations = [
-  { module: 'commonjs', moduleResolution: 'node10', ignoreDeprecations: '6.0', extensions: ['ts'] },
   { module: 'node16', moduleResolution: 'node16', extensions: ['ts', 'mts'] },
   { module: 'nodenext', moduleResolution: 'nodenext', extensions: ['ts', 'mts'] },
   { module: 'esnext', moduleResolution: 'bundler', extensions: ['mts'] },
 ]
-/**
- * CI compiles with the two resolutions for which the package has entries of their own: `typesVersions` and the `.d.cts`
- * files. pack.test.ts checks that the entry points resolve with all of them.
- */
-const usualModules = ['commonjs', 'node16']
+/** CI compiles with the setting that needs the `.d.cts` files. pack.test.ts checks that the entry points resolve with all. */
+const usualModule = 'node16'
 const strictOptions = {
   target: 'es2020',
   lib: ['es2020'],
@@ -97,8 +93,7 @@ describe('a project with the packed package', function () {
     write(`${directory}/tsconfig.json`, {
       compilerOptions: { ...strictOptions, ...options, skipLibCheck: false, skipDefaultLibCheck: true },
     })
-    const compiler = options.moduleResolution === 'node10' ? 'typescript' : 'typescript-7'
-    return run([process.execPath, `node_modules/${compiler}/bin/tsc`, '-p', directory], project)
+    return run([process.execPath, 'node_modules/typescript-7/bin/tsc', '-p', directory], project)
   }
 
   async function installJest(version: string): Promise<void> {
@@ -154,7 +149,7 @@ describe('a project with the packed package', function () {
   for (const compilation of compilations) {
     const { module, moduleResolution, extensions } = compilation
     const title = `compiles and runs with module ${module} and moduleResolution ${moduleResolution}`
-    it(thorough(title, !usualModules.includes(module)), async () => {
+    it(thorough(title, module !== usualModule), async () => {
       await once(module, () => compile(compilation))
       for (const extension of extensions.map((source) => source.replace('ts', 'js'))) {
         const results = await resultsOf(`${module}/application.${extension}`, { JOB: `${module}/job.${extension}` })

@@ -1,7 +1,7 @@
 /** Tests the Keyv adapter with the real Keyv 5 and 6, and compares it with their in-memory stores. */
 import { expect } from 'chai'
-import Keyv5, { type KeyvStoreAdapter } from 'keyv'
-import Keyv6 from 'keyv-6'
+import Keyv6 from 'keyv'
+import Keyv5, { type KeyvStoreAdapter } from 'keyv-5'
 import { KeyvStore } from '../../src/plugins/keyv.js'
 import { failureOf } from '../support/conditions.js'
 import { useLocalStore } from './support/local-store.js'
@@ -40,6 +40,14 @@ describe('KeyvStore', () => {
     expect([await prefixed.get('a'), await bare.get('a')]).to.deep.equal([1, undefined])
   })
 
+  it('stores the strings of a serializer that does not write JSON', async () => {
+    const serialize = ({ value }: { value?: unknown }) => `${value}n`
+    const deserialize = (text: string) => ({ value: BigInt(text.slice(0, -1)) as never })
+    const cache = new Keyv5({ store: adapter(), serialize, deserialize, throwOnErrors: true })
+    await cache.set('a', 2n ** 70n)
+    expect([await cache.has('a'), await cache.get('a')]).to.deep.equal([true, 2n ** 70n])
+  })
+
   for (const { name, open, storedAs } of variants)
     describe(`with ${name}`, () => {
       it('returns what the in-memory store returns', async () => {
@@ -48,15 +56,25 @@ describe('KeyvStore', () => {
           await cache.setMany(['b', '::1', 'user:7', 'b'].map((key, value) => ({ key, value }))),
           await cache.setMany([]),
           await cache.getMany(['a', 'missing', 'b', '::1']),
+          await cache.getMany(['missing', 'absent']),
           await cache.hasMany(['a', 'missing']),
           await entriesOf(cache),
           [await cache.delete('a'), await cache.delete('a')],
-          [await cache.delete(['b', 'missing']), await cache.delete(['::1'])],
+          [await cache.delete(['b', 'missing']), await cache.delete(['::1']), await cache.delete(['missing'])],
           await cache.clear(),
           [await cache.has('user:7'), await entriesOf(cache)],
         ]
         expect(await observe(open(adapter(), 'pages'))).to.deep.equal(await observe(open(new Map(), 'pages')))
         expect(await local.kv.count({ prefix: '' })).to.equal(0)
+      })
+
+      it('returns values of every kind, under keys with quotes', async () => {
+        const values = [false, null, undefined, 0, -1.5, '', `"'\\`, [1], Buffer.of(0, 255), { in: Buffer.of(1) }]
+        const keys = values.map((_, index) => `'"${index}`)
+        const cache = open(adapter(), 'pages')
+        for (const [index, key] of keys.entries()) await cache.set(key, values[index])
+        expect(await Promise.all(keys.map((key) => cache.get(key)))).to.deep.equal(values)
+        expect(await cache.hasMany(keys)).to.deep.equal(keys.map(() => true))
       })
 
       for (const ttl of [60_000.5, centuryMs, Number.MAX_SAFE_INTEGER, Number.POSITIVE_INFINITY, Number.NaN, 0, -1])
@@ -85,11 +103,27 @@ describe('KeyvStore', () => {
         expect(await open(adapter(), 'pages').hasMany(['a', 'b'])).to.deep.equal([false, true])
       })
 
+      for (const [call, read] of Object.entries({
+        get: (cache: Cache) => cache.get('a').then((value) => [value].filter(Boolean)),
+        getMany: (cache: Cache) => cache.getMany(['a']).then((values) => values.filter(Boolean)),
+        iterator: entriesOf,
+      }))
+        it(`lets ${call} skip and delete an expired entry that the store still holds`, async () => {
+          const cache = open(adapter(), 'pages')
+          await cache.set('a', 1)
+          for await (const key of local.kv.keys({ prefix: '' })) await local.kv.put(key, '{"value":1,"expires":1}')
+          expect(await read(cache)).to.deep.equal([])
+          expect(await local.kv.count({ prefix: '' })).to.equal(0)
+        })
+
       it('keeps namespaces apart', async () => {
         const [pages, longer] = [open(adapter(), 'pages'), open(adapter(), 'pages2')]
         await pages.set('7', 'page')
         await longer.set('7', 'other')
         expect([await entriesOf(pages), await entriesOf(longer)]).to.deep.equal([[['7', 'page']], [['7', 'other']]])
+        await pages.delete('7')
+        expect([await pages.has('7'), await longer.has('7')]).to.deep.equal([false, true])
+        await pages.set('7', 'page')
         await open(adapter(), 'pages').clear()
         expect([await pages.get('7'), await longer.get('7')]).to.deep.equal([undefined, 'other'])
         expect(await entriesOf(open(adapter(), undefined))).to.have.length(1)

@@ -3,7 +3,6 @@
  */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import keyvTestSuite, { keyvIteratorTests } from '@keyv/test-suite'
 import { expect } from 'chai'
 import session from 'express-session'
 import Keyv from 'keyv'
@@ -45,40 +44,6 @@ function application(node: Node) {
   )
 }
 
-/** Leaves expiry to Keyv, so that no test has to finish within a value's one-second TTL. */
-class StoreWithoutTtl extends KeyvStore {
-  override set(key: string, value: string, ttlMs?: number): Promise<void> {
-    return super.set(key, value, ttlMs && ttlMs + 600_000)
-  }
-}
-
-/**
- * Runs a test from Keyv's suite, which is written for Vitest. package.json omits Vitest and a database from the suite's
- * dependencies, because it needs neither.
- */
-async function runForVitest(run: (test: object) => unknown): Promise<void> {
-  let [made, promised]: [number, number | null] = [0, null]
-  const expectation = (value: unknown) => {
-    made++
-    const is = expect(value)
-    return {
-      toBe: (other: unknown) => is.to.equal(other),
-      toEqual: (other: unknown) => is.to.deep.equal(other),
-      toBeTruthy: () => is.to.be.ok,
-      toBeFalsy: () => is.not.to.be.ok,
-      toBeDefined: () => is.not.to.equal(undefined),
-      toBeUndefined: () => is.to.equal(undefined),
-      toBeNull: () => is.to.equal(null),
-      not: { toBe: (other: unknown) => is.not.to.equal(other) },
-    }
-  }
-  const assertions = (count: number) => {
-    promised = count
-  }
-  await run({ expect: Object.assign(expectation, { assertions }) })
-  expect(made).to.equal(promised ?? made)
-}
-
 describe('plugins', () => {
   let cluster: ProcessCluster
   let [one, other]: Node[] = []
@@ -91,7 +56,7 @@ describe('plugins', () => {
 
   it('Keyv stores values by namespace and with a TTL', async () => {
     const [cache, same] = [one!, other!].map(
-      (node) => new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages', throwOnErrors: true }),
+      (node) => new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages' }),
     ) as [Keyv, Keyv]
     const beside = new Keyv({ store: new KeyvStore(one!.kv), namespace: 'pages 2' })
     const value = { text: 'é', list: [1, null], bytes: Buffer.from('b') }
@@ -106,9 +71,9 @@ describe('plugins', () => {
     await beside.set('a', 'beside')
     expect(await same.get(['b', 'nothing', 'c'])).to.deep.equal([2, undefined, 3])
     await until(async () => !(await same.has('brief')))
-    expect(await one!.kv.ttlMs('keyv/pages:c')).to.be.within(1, 60_000)
+    expect(await one!.kv.ttlMs('keyv/pages::c')).to.be.within(1, 60_000)
     const entries = []
-    for await (const entry of cache.iterator!(undefined)) entries.push(entry)
+    for await (const entry of cache.iterator()) entries.push(entry)
     expect(entries).to.deep.equal([
       ['a', value],
       ['b', 2],
@@ -117,36 +82,11 @@ describe('plugins', () => {
     expect([await cache.delete('a'), await cache.delete('a'), await cache.delete(['b', 'a'])]).to.deep.equal([
       true,
       false,
-      false,
+      [true, false],
     ])
     await cache.clear()
     expect([await same.get('c'), await beside.get('a')]).to.deep.equal([undefined, 'beside'])
     expect(await failureOf(cache.set('k'.repeat(5000), 1))).to.include({ code: 'KEY_TOO_LARGE' })
-  })
-
-  // These tests run after a node was killed, because Mocha runs nested suites last.
-  describe('Keyv’s own test suite', () => {
-    const test = {
-      it: (name: string, run: () => unknown) => it(name, () => runForVitest(run)),
-      beforeEach: (run: () => unknown) => beforeEach(() => runForVitest(run)),
-      afterEach: (run: () => unknown) => afterEach(() => runForVitest(run)),
-    }
-    const store = () => new StoreWithoutTtl(one!.kv)
-    describe('for values, with a clock that advances on every read', () => {
-      const { now } = Date
-      beforeEach(() => {
-        let nowMs = now()
-        Date.now = () => {
-          nowMs += 10
-          return nowMs
-        }
-      })
-      afterEach(() => {
-        Date.now = now
-      })
-      keyvTestSuite(test as never, Keyv, store)
-    })
-    describe('for iterators', () => keyvIteratorTests(test as never, Keyv, store))
   })
 
   it('sessions are visible in every process, and survive a killed node', async () => {

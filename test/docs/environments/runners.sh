@@ -1,6 +1,6 @@
 # A project with Vitest, Jest, and the files that docs/start/testing.md saves.
 
-install_programs() { install_application vitest@3.2.7 vite@7.3.8 jest@30.5.2; }
+install_programs() { install_application vitest@5.1.2 vite@8.4.6 jest@30.5.2; }
 
 start() {
   export NO_COLOR=1

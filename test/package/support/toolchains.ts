@@ -29,7 +29,7 @@ export const toolchains: readonly Toolchain[] = [
   { name: 'npm', runModule: [process.execPath], runCommand: ['node_modules/.bin/quorate'] },
   {
     name: 'pnpm',
-    tool: 'pnpm@12.31.0',
+    tool: 'pnpm@12.32.0',
     install: ['pnpm', 'add', '--allow-build=classic-level'],
     runModule: [process.execPath],
     runCommand: ['pnpm', 'exec', 'quorate'],
@@ -50,7 +50,7 @@ export const toolchains: readonly Toolchain[] = [
   },
   {
     name: 'Deno',
-    tool: 'deno@2.9.10',
+    tool: 'deno@2.9.11',
     runModule: ['deno', 'run', '-A'],
     runCommand: ['deno', 'run', '-A', 'npm:quorate'],
   },

@@ -2,7 +2,7 @@
 import { promisify } from 'node:util'
 import { expect } from 'chai'
 import session from 'express-session'
-import Keyv from 'keyv'
+import Keyv5 from 'keyv-5'
 import { KeyvStore } from '../../../src/plugins/keyv.js'
 import { sessionStore } from '../../../src/plugins/session.js'
 import type { OpenFixture } from '../support.js'
@@ -13,7 +13,7 @@ export function checkPlugins(fixture: OpenFixture): void {
 
   it('reads and clears the entries of Keyv', async () => {
     for (const { options, key, value } of plugins.cached) {
-      const cache = new Keyv({ store: new KeyvStore(fixture.store.kv), ...options })
+      const cache = new Keyv5({ store: new KeyvStore(fixture.store.kv), ...options })
       expect(await cache.get(key), key).to.deep.equal(value)
       await cache.clear()
       expect(await cache.get(key), key).to.equal(undefined)
