@@ -7,6 +7,7 @@
  * 2. A binary appears atomically, and only after a complete build. A running process keeps the one that it has loaded.
  * 3. Every line of a patch has to match the source, so a new classic-level cannot drop a change.
  * 4. No patch affects the format of a file, so the stock binary can take this one's place at any start.
+ * 5. A binary for Linux contains its C++ library if the compiler has a static one, and exports none of its symbols.
  */
 import { execFile } from 'node:child_process'
 import { createHash } from 'node:crypto'
@@ -94,7 +95,9 @@ export async function compile({ target, force = false, flags = [], signal } = {}
     await copyPatched(original, work)
     const run = (/** @type {string[]} */ args) => runCompiler(compiler, args, { cwd: work, signal })
     const objects = await compileSources(await sourcesOf(original, name), flagsFor(system, original), run)
-    await run([...system.link, '-o', partial, ...objects])
+    const link = (/** @type {string[]} */ ...more) => run([...system.link, ...more, '-o', partial, ...objects])
+    // zig always includes its C++ library, and that of macOS is a part of the system.
+    await (target === undefined && system === systems.linux ? linkWithLibrary(link, work) : link())
     await writeFile(join(output, 'LICENSES.txt'), await licensesOf(original))
     await rename(partial, binary)
     await writeFile(stampFile, stamp)
@@ -191,6 +194,19 @@ async function compileSources(sources, flags, run) {
 }
 
 /**
+ * Links the compiler's C++ library into the binary, because the system's may be older. Its symbols stay local, since
+ * the loader would otherwise replace some of them with those of the library that Node.js has loaded.
+ * @param {(...flags: string[]) => Promise<void>} link
+ * @param {string} work
+ */
+async function linkWithLibrary(link, work) {
+  await writeFile(join(work, 'exports.map'), '{ global: napi_*; node_api_*; local: *; };\n')
+  const flags = ['-Wl,--version-script=exports.map', '-Wl,--gc-sections']
+  // Some distributions package the static library separately. Without it, the binary still serves this machine.
+  await link(...flags, '-static-libstdc++', '-static-libgcc').catch(() => link(...flags))
+}
+
+/**
  * @param {string[]} compiler
  * @param {string[]} args
  * @param {{ cwd: string, signal: AbortSignal | undefined }} options
@@ -216,7 +232,12 @@ async function licensesOf(original) {
     'napi-macros': join(directoryOf('napi-macros', original), 'LICENSE'),
     'Node-API headers': join(directoryOf('node-api-headers', here), 'LICENSE'),
   }
-  let text = 'The binaries in this directory contain the following software, changed by native/patches.\n'
+  let text = `The binaries in this directory may contain parts of their compiler's runtime libraries: GCC's, under the GPL 3
+with the GCC Runtime Library Exception 3.1, or LLVM's, under the Apache License 2.0 with LLVM Exceptions. Both exceptions
+allow such a binary to be distributed under its own terms.
+
+They also contain the following software, changed by native/patches.
+`
   for (const [name, path] of Object.entries(files)) text += `\n===== ${name} =====\n\n${await readFile(path, 'utf8')}`
   return text
 }

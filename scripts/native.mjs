@@ -15,7 +15,7 @@ const [mode] = process.argv.slice(2)
 /** @param {string} binary */
 function warnOfHostBinary(binary) {
   const needs = [hostTarget(), ...unportableRequirements(readFileSync(binary))].join(', ')
-  console.error(`zig is not installed, so the package's LevelDB runs only on systems like this one (${needs})`)
+  console.error(`The package's LevelDB needs ${needs}. For other Linux systems, install zig and pack again`)
 }
 
 if (mode === '--publish' || (mode === '--pack' && spawnSync('zig', ['version']).status === 0))

@@ -5,6 +5,8 @@ ENV NODE_ENV=production
 WORKDIR /app
 COPY package.json package-lock.json *.tgz ./
 RUN npm ci --omit=dev
+# The build fails here if the tarball's LevelDB was compiled for another system than this image.
+RUN node -e "require('quorate').openLocal({ location: 'check' }).then((store) => store.close())" && rm -r check
 COPY server.mjs ./
 # A new volume inherits the owner of this directory.
 RUN mkdir /data && chown node /data

@@ -4,7 +4,7 @@
 # with the npm cache of install_application.
 import_base_image() {
   local image=/tmp/base-image
-  local programs=$(type -P node sh env mkdir chown sleep)
+  local programs=$(type -P node sh env mkdir rm chown sleep)
   mkdir -p $image/{usr/bin,etc,home/node,root}
   mkdir -m 1777 $image/tmp
   ln -s usr/bin $image/bin
