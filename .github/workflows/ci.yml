@@ -18,18 +18,18 @@ jobs:
     runs-on: ubuntu-latest
     # .ci/run takes about half an hour, and a shared runner can be twice as slow.
     timeout-minutes: 75
-    # .ci/run installs Debian's packages as root, and some tests mount a file system.
+    # .ci/run installs Debian's packages as root, some tests mount a file system, and one needs Debian 12's libraries.
     container:
-      image: node:26-trixie
+      image: node:26-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The upgrade tests build earlier releases from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run
@@ -48,11 +48,11 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - name: Replace the system's bash 3.2 and LibreSSL, which the tests were not written for

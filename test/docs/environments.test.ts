@@ -6,7 +6,7 @@ import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
-import { cleanEnvironment, run } from '../package/support/toolchains.js'
+import { cleanEnvironment, pack } from '../package/support/toolchains.js'
 import { until } from '../support/conditions.js'
 import { notRun } from '../support/not-run.js'
 import { codeBlocksOf, expectOutput } from './support/code-blocks.js'
@@ -28,7 +28,7 @@ describe('the blocks of the manual', function () {
     shared = mkdtempSync(join(tmpdir(), 'quorate-machine-'))
     if (!succeeds('unshare --mount --net true && command -v apt-get && command -v micromamba'))
       notRun(this, 'they need root on Debian, and micromamba')
-    await run(['npm', 'pack', '--ignore-scripts', '--pack-destination', shared], root)
+    await pack(shared)
   })
 
   after(() => rmSync(shared, { recursive: true, force: true }))

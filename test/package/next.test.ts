@@ -1,15 +1,13 @@
 /** Builds the manual's Next.js application as a standalone server, and runs it away from its project. */
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { read } from '../docs/support/pages.js'
 import { killChild, spawnChild, watchOutput } from '../support/child.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
 import { thoroughIt } from '../support/thorough.js'
-import { cleanEnvironment, createProject, npmInstall, programTimeoutMs, run } from './support/toolchains.js'
+import { cleanEnvironment, createProject, npmInstall, pack, programTimeoutMs, run } from './support/toolchains.js'
 
-const root = fileURLToPath(new URL('../../..', import.meta.url))
 const files = {
   'next.config.mjs': `export default { output: 'standalone', serverExternalPackages: ['quorate'] }`,
   'store.mjs': /import \{ join \}[^`]*/.exec(read('docs/start/embedding.md'))![0],
@@ -40,11 +38,7 @@ describe('a standalone build of Next.js', function () {
           mkdirSync(dirname(join(project, path)), { recursive: true })
           writeFileSync(join(project, path), content)
         }
-        const packed = await run(['npm', 'pack', '--ignore-scripts', '--pack-destination', project], root)
-        await run(
-          [...npmInstall, `./${packed.trim().split('\n').at(-1)}`, 'next@16', 'react@19', 'react-dom@19'],
-          project,
-        )
+        await run([...npmInstall, await pack(project), 'next@16', 'react@19', 'react-dom@19'], project)
         const quiet = { ...cleanEnvironment, NEXT_TELEMETRY_DISABLED: '1' }
         await run(['node_modules/.bin/next', 'build', `--${bundler}`], project, quiet)
         cpSync(join(project, '.next/standalone'), join(directory, 'server'), {

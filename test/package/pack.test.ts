@@ -15,7 +15,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
+import { dirname, join, posix } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { codeBlocksOf } from '../docs/support/code-blocks.js'
@@ -24,7 +24,15 @@ import { freePorts } from '../support/directories.js'
 import { notRun } from '../support/not-run.js'
 import { S3Mock } from '../support/s3-mock.js'
 import { thorough } from '../support/thorough.js'
-import { createProject, installTool, npmInstall, programTimeoutMs, run, toolchains } from './support/toolchains.js'
+import {
+  createProject,
+  installTool,
+  npmInstall,
+  pack,
+  programTimeoutMs,
+  run,
+  toolchains,
+} from './support/toolchains.js'
 import { hasWine, setUpWine, stopWine } from './support/wine.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
@@ -150,10 +158,7 @@ describe('the packed package', function () {
   before(async () => {
     tempDirectory = mkdtempSync(join(tmpdir(), 'quorate-pack-'))
     project = createProject(join(tempDirectory, 'project'))
-    const packed = JSON.parse(
-      await run(['npm', 'pack', '--ignore-scripts', '--json', '--pack-destination', tempDirectory], root),
-    ) as { filename: string }[]
-    tarball = join(tempDirectory, packed[0]!.filename)
+    tarball = await pack(tempDirectory)
     await run([...npmInstall, tarball], project)
   })
 
@@ -280,21 +285,34 @@ describe('the packed package', function () {
       expect(await run([process.execPath, 's3.mjs'], directory, s3.environment)).to.equal('[true,[]]\n4\n')
     })
 
-  it('is smaller than 2.2 MB with one binary, and has fewer than 1,100 files and directories', () => {
+  it('is smaller than 2.0 MB with one binary, and has fewer than 1,100 files and directories', () => {
     const binaries = readdirSync(join(root, 'dist/native')).filter((name) => name.endsWith('.node'))
-    expect(statSync(tarball).size).to.be.below(2.2e6 + (binaries.length - 1) * 300_000)
+    expect(statSync(tarball).size).to.be.below(2.0e6 + (binaries.length - 1) * 300_000)
     expect(readdirSync(join(project, 'node_modules/quorate'), { recursive: true }).length).to.be.below(1100)
   })
 
-  it('contains every file that its pages link to', () => {
+  it('lacks no page but those of docs/internals, and its first pages say where they are', () => {
+    const installed = (path: string) => join(project, 'node_modules/quorate', path)
+    const isInternal = (path: string) => path.startsWith('docs/internals/')
+    expect(allPages.filter((page) => !existsSync(installed(page)))).to.deep.equal(allPages.filter(isInternal))
+    for (const page of ['README.md', 'docs/README.md'])
+      expect(readFileSync(installed(page), 'utf8'), page).to.match(/`docs\/internals`[^.]* only in\sthe\srepository/)
+  })
+
+  it('contains every other file that a page links to, and every page that its code names', () => {
     const installed = join(project, 'node_modules/quorate')
-    const broken = allPages.flatMap((page) =>
-      linkTargets(readFileSync(join(installed, page), 'utf8'))
-        .filter((target) => !/^https?:/.test(target))
-        .filter((target) => !existsSync(join(installed, dirname(page), target.split('#')[0]!)))
-        .map((target) => `${page}: ${target}`),
-    )
-    expect(broken).to.deep.equal([])
+    const targetsOf = (file: string, text: string): string[] =>
+      file.endsWith('.md')
+        ? linkTargets(text)
+            .filter((target) => !/^(?:https?:|#)/.test(target))
+            .map((target) => posix.join(dirname(file), target.split('#')[0]!))
+            .filter((path) => !path.startsWith('docs/internals/'))
+        : (text.match(/\bdocs\/[\w/-]+\.md/g) ?? [])
+    const named = readdirSync(installed, { recursive: true, encoding: 'utf8' })
+      .filter((file) => !file.startsWith('node_modules') && statSync(join(installed, file)).isFile())
+      .flatMap((file) => targetsOf(file, readFileSync(join(installed, file), 'utf8')).map((path) => ({ file, path })))
+    expect(named.filter(({ file }) => file.startsWith('dist/bundle/'))).not.to.deep.equal([])
+    expect(named.filter(({ path }) => !existsSync(join(installed, path)))).to.deep.equal([])
     for (const program of ['shop/server.js', 'websocket/transport.js'])
       expect(existsSync(join(installed, 'dist/examples', program)), program).to.equal(true)
   })

@@ -11,7 +11,7 @@ import { transformSync } from 'esbuild'
 import { read } from '../docs/support/pages.js'
 import { thorough } from '../support/thorough.js'
 import { application, expected, job, testsFor } from './support/setup-sources.js'
-import { createProject, npmInstall, programTimeoutMs, run } from './support/toolchains.js'
+import { createProject, npmInstall, pack, programTimeoutMs, run } from './support/toolchains.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const specifiers = Object.keys(JSON.parse(read('package.json')).exports)
@@ -116,8 +116,7 @@ describe('a project with the packed package', function () {
   before(async () => {
     tempDirectory = mkdtempSync(join(tmpdir(), 'quorate-setups-'))
     project = createProject(join(tempDirectory, 'project'))
-    const packed = await run(['npm', 'pack', '--ignore-scripts', '--json', '--pack-destination', tempDirectory], root)
-    await run([...npmInstall, join(tempDirectory, JSON.parse(packed)[0].filename), ...tools], project)
+    await run([...npmInstall, await pack(tempDirectory), ...tools], project)
     write('application.ts', application)
     write('job.mjs', job)
   })

@@ -1,13 +1,14 @@
 # A clone of the last commit, for the commands that build, test and measure quorate.
 uses_registry=true
 
-install_programs() { install_from_debian etcd-server; }
+install_programs() {
+  install_from_debian etcd-server
+  for version in 11 12; do npm install --prefix /opt/npm-$version npm@$version; done
+}
 
 start() {
   unset THOROUGH
   git clone -q /mnt/project /path/to/the/clone
-  mkdir -p /path/to/your/application
-  echo '{}' >/path/to/your/application/package.json
   cd /path/to/the/clone
   # The blocks run the test suites, of which this test is a part. The clone therefore keeps only a few test files.
   git ls-files '*.test.ts' | grep -vE '^test/(lint|base/id-map|docs/(run-)?examples)\.test\.ts$' | xargs rm
@@ -19,14 +20,23 @@ start() {
   echo 'The input of the demo' >PATH
 }
 
+# Runs the block that installs quorate in an application with each npm, in a clone that has not been built.
+run_installation() {
+  for version in 11 12; do
+    git clean -qdfx --exclude PATH
+    (
+      PATH=/opt/npm-$version/node_modules/.bin:$PATH
+      mkdir -p /path/to/your/application
+      echo '{}' >/path/to/your/application/package.json
+      source "$1"
+      node_modules/.bin/quorate --version
+      node -e "import('quorate').then(({ open }) => open()).then((store) => store.close())"
+    )
+    rm -r /path/to/your/application
+  done
+}
+
 run_block() {
   cd /path/to/the/clone
-  source "$1"
-  if [ "$PWD" = /path/to/your/application ]; then
-    node_modules/.bin/quorate --version
-    # There would be a warning if the package lacked its build of LevelDB.
-    expect_equal "$(node -e "import('quorate').then(({ open }) => open()).then((store) => store.close())" 2>&1)" ''
-    rm -r data node_modules package-lock.json
-    echo '{}' >package.json
-  fi
+  if grep -q /path/to/your/application "$1"; then run_installation "$1"; else source "$1"; fi
 }

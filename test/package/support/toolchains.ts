@@ -6,6 +6,7 @@ import { execFile } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { promisify } from 'node:util'
+import { root } from '../../docs/support/pages.js'
 
 type Command = readonly [program: string, ...args: string[]]
 
@@ -91,6 +92,11 @@ export async function run(
     // Yarn reports its errors on standard output.
     throw new Error(`${(error as Error).message}\n${(error as { stdout?: string }).stdout}`)
   }
+}
+
+/** Packs the present build into a directory, and resolves to the tarball's path. */
+export async function pack(directory: string): Promise<string> {
+  return join(directory, (await run(['npm', 'pack', '--ignore-scripts', '--pack-destination', directory], root)).trim())
 }
 
 export function createProject(directory: string): string {
