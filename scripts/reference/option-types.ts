@@ -18,19 +18,16 @@ import type * as tcp from '../../src/transport/tcp.js'
 
 type Argument<Call extends (...args: never[]) => unknown, Index extends number> = NonNullable<Parameters<Call>[Index]>
 
-/** Nodes also accept `locks.runtime`, which their types leave out. */
-type WithLocks<Options> = Options & { readonly locks?: q.LocksOptions }
-
 /** Nodes and stores */
 export interface Nodes {
   /** `openNode` for a member */
-  member: WithLocks<q.MemberOptions>
+  member: q.MemberOptions
   /** `openNode` for a client */
-  client: WithLocks<q.ClientOptions>
+  client: q.ClientOptions
   /** `openLocal` */
-  local: WithLocks<q.LocalOptions>
+  local: q.LocalOptions
   /** `open` */
-  open: WithLocks<q.OpenOptions>
+  open: q.OpenOptions
   /** `shutdown` */
   shutdown: q.ShutdownOptions
   /** `openMemory` */
@@ -166,7 +163,7 @@ export interface Locks {
   locks: q.LocksOptions
   /** `locks.acquire`, `tryAcquire`, `acquireAll` and `election.campaign` */
   acquire: q.AcquireOptions
-  /** `lock.run` and `locks.withLock` */
+  /** `lock.run` */
   run: q.RunOptions
   /** `handle.put` */
   guardedPut: Argument<q.LockHandle['put'], 2>
@@ -196,17 +193,12 @@ export interface Queues {
   jobOperations: Argument<queue.Queue<unknown>['operations'], 1>
   /** `queue.work` */
   work: queue.WorkOptions
-  /** `queue.get`, `result`, `counts`, `unschedule`, `schedules` and `listQueues` */
+  /** `queue.get`, `result`, `count`, `counts`, `failed`, `unschedule`, `schedules` and `listQueues` */
   inspectQueue: q.WaitOptions
   /** `queue.list` */
   listJobs: queue.ListJobsOptions
   /** `queue.page` */
   pageJobs: queue.PageJobsOptions
-  /** `queue.count` */
-  countJobs: q.ReadOptions & {
-    /** The result is at most this number. Default: no limit. */
-    readonly limit?: number
-  }
   /** `queue.retry` */
   retryJob: queue.RetryJobOptions
   /** `new RetryLater` */

@@ -267,11 +267,7 @@ class KVLocks extends EventEmitter implements Locks {
     }
   }
 
-  withLock<T>(name: string, options: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
-    return this.#run({ name }, options, callback)
-  }
-
-  async #run<T>(target: Target, rawOptions: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
+  async #run<T>(target: Target, rawOptions: RunOptions, callback: (scope: RunScope) => Promise<T> | T): Promise<T> {
     const { onLost = 'reject', ...options } = checkOptions(lockShapes.run, rawOptions)
     if (onLost !== 'reject' && onLost !== 'ignore')
       throw new InvalidArgumentError(`Expected \`onLost\` to be "reject" or "ignore", got ${describe(onLost)}`)
@@ -287,7 +283,7 @@ class KVLocks extends EventEmitter implements Locks {
     let value: T
     let result: ReleaseResult
     try {
-      value = checkFinished(await callback(handle), 'The function of the lock')
+      value = checkFinished(await callback(scopeOf(handle)), 'The function of the lock')
     } finally {
       running.isRunning = false
       changes.wakeAll()
@@ -329,8 +325,7 @@ class KVLocks extends EventEmitter implements Locks {
       },
       async run(callback, options = noOptions) {
         checkSurplus('lock.run', 2, arguments)
-        checkArgument('callback', callback, work)
-        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle))))
+        return publicResult(locks.#run(target, options, callback))
       },
       inspect(options = noOptions) {
         checkSurplus('lock.inspect', 1, arguments)
@@ -422,12 +417,8 @@ function checkTimeout(timeoutMs: number | undefined): void {
     throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a non-negative number, got ${timeoutMs}`)
 }
 
-/**
- * Builds the argument of a `run` callback. Reading `fence` throws, because another system would take an undefined token
- * for none.
- */
 function scopeOf(handle: LockHandle): RunScope {
-  const scope = {
+  return {
     token: handle.token,
     guard: handle.guard(),
     get signal() {
@@ -435,13 +426,6 @@ function scopeOf(handle: LockHandle): RunScope {
     },
     handle,
   }
-  return Object.defineProperty(scope, 'fence', { get: refuseFence })
-}
-
-function refuseFence(): never {
-  throw new InvalidArgumentError(
-    "A lock's scope has no `fence`: use `guard` as the fence of a write to the store, and `token` for other systems",
-  )
 }
 
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */

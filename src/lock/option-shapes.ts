@@ -4,7 +4,6 @@ import { conditions, expiry } from '../kv/option-shapes.js'
 
 export const lockSettings = shape({
   prefix: defined(string),
-  ttlMs: number,
   session: nested(shape({ ttlMs: number, lockDelayMs: number })),
   label: string,
 })

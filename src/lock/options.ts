@@ -9,11 +9,6 @@ import { defaultPrefix } from './queue-entries.js'
 export interface LocksOptions {
   /** The prefix of all lock keys. Default: `quorate/lock/`. */
   readonly prefix?: string
-  /**
-   * The TTL of the lease, in milliseconds. It is a shorter way to set `session.ttlMs`, and is ignored if both are set.
-   * Default: 15,000.
-   */
-  readonly ttlMs?: number | undefined
   /** The options of the lease that keeps the locks of this process alive. */
   readonly session?:
     | {
@@ -56,7 +51,7 @@ const maxLabelBytes = 128
 /** Fills in the defaults. Throws `InvalidArgumentError` if a value is out of range. */
 export function resolveOptions(options: LocksOptions, defaultRuntime: Runtime = systemRuntime): ResolvedOptions {
   const { prefix = defaultPrefix, session = {}, label = `pid ${process.pid}`, runtime = defaultRuntime } = options
-  const { ttlMs = options.ttlMs ?? defaultTtlMs, lockDelayMs = 0 } = session
+  const { ttlMs = defaultTtlMs, lockDelayMs = 0 } = session
   checkTtl(ttlMs)
   if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
     throw new InvalidArgumentError(`Expected \`lockDelayMs\` to be from 0 to ${maxTtlMs}, got ${lockDelayMs}`)

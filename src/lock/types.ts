@@ -39,7 +39,7 @@ export interface AcquireOptions {
   readonly label?: string | undefined
 }
 
-/** The options of `run` and `withLock`. */
+/** The options of `run`. */
 export interface RunOptions extends AcquireOptions {
   /**
    * What to do when the callback succeeded but the lock was lost: `reject` (the default) rejects with `LockLostError`,
@@ -297,14 +297,6 @@ export interface Locks extends AsyncDisposable {
    * await using both = await locks.acquireAll(['account 1', 'account 2'], { timeoutMs: 5000 })
    */
   acquireAll(names: readonly string[], options?: AcquireOptions): Promise<LockGroup>
-  /**
-   * Acquires the lock, runs the callback with its handle, and always releases the lock. Rejects with `LockLostError` if
-   * the lock was lost, even if the callback succeeded, unless `onLost` is `'ignore'`.
-   *
-   * @example
-   * await locks.withLock('{report}', { timeoutMs: 5000 }, (handle) => handle.put('{report}/state', 'written'))
-   */
-  withLock<T>(name: string, options: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T>
   /** Returns an object for the lock with this name, without acquiring it. */
   lock(name: string): NamedLock
   /**

@@ -62,8 +62,7 @@ export function openLocalEngine(
   beforeCreating?: () => Promise<void>,
 ): Promise<LocalEngine> {
   const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade, diskReserve } = options
-  const tuning = withDefaults(defaultTuning, options.tuning)
-  const { cacheBytes = tuning.cacheBytes, recordCacheBytes = tuning.recordCacheBytes } = options
+  const { cacheBytes, recordCacheBytes } = withDefaults(defaultTuning, options.tuning)
   // Building a map validates the number of shards before the directory is touched.
   if (shards !== undefined) localMap({ shards, id: '' })
   return LocalEngine.open({
@@ -205,7 +204,7 @@ export function assembleLocal(
 }
 
 function noticesOf({ runtime = systemRuntime, logger }: LocalOptions): Notices {
-  return Object.assign(new Notices(runtime, publishTo(logger || undefined)), { nodeId })
+  return Object.assign(new Notices(runtime, publishTo(logger)), { nodeId })
 }
 
 /** The cluster map of a local store: one node, and one group that owns all shards. */

@@ -20,8 +20,7 @@ import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './op
 
 /** Throws InvalidArgumentError. */
 export function checkLocalValues(options: LocalOptions): void {
-  const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
-  checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
+  checkCommon(options, { requestTimeoutMs: options.requestTimeoutMs })
   checkTasks(options)
   checkDirectoryOptions(options)
   if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)

@@ -21,7 +21,7 @@ import {
 } from '../base/options/option-kinds.js'
 import { directory } from '../cluster/option-shapes.js'
 import { limits } from '../kv/option-shapes.js'
-import { lockShapes } from '../lock/option-shapes.js'
+import { lockSettings } from '../lock/option-shapes.js'
 import { tasks } from '../mapreduce/api/option-shapes.js'
 
 /** A local store has no Raft log, and so only these. */
@@ -57,7 +57,7 @@ const common = shape({
   attemptTimeoutMs: number,
   limits: nested(limits),
   tuning: nested(tuning),
-  locks: nested(lockShapes.locks),
+  locks: nested(lockSettings),
   logger,
   runtime,
 })
@@ -103,15 +103,13 @@ export const nodeShapes = {
     ...directory,
     shards: number,
     restoreFrom,
-    logger: { ...logger, accepts: (value: unknown) => !value || logger.accepts(value) },
+    logger,
     tuning: nested(localTuning),
     diskReserve,
     longDowntime: string,
     archive,
     limits: nested(limits),
     requestTimeoutMs: number,
-    recordCacheBytes: number,
-    cacheBytes: number,
     locks: common.locks,
     ...tasks,
     directoryTimeoutMs: number,

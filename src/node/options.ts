@@ -275,10 +275,6 @@ export interface LocalOptions extends DataOptions, OpeningOptions {
   readonly limits?: PartialOptions<Limits> | undefined
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
   readonly requestTimeoutMs?: number | undefined
-  /** The size of the in-memory record cache, in bytes. Default: 64 MiB. */
-  readonly recordCacheBytes?: number | undefined
-  /** The size of LevelDB's own cache, in bytes. Default: 64 MiB. */
-  readonly cacheBytes?: number | undefined
   /**
    * A local store uses `cacheBytes`, `recordCacheBytes`, `historyBytes` (default: 64 MiB), `historyKeepMs`,
    * `oldVersionBytes` (default: 128 MiB) and `sessionTtlMs`. The others concern Raft: `openLocal` refuses them, and

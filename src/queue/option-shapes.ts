@@ -14,7 +14,7 @@ import {
   transaction,
   waitShape,
 } from '../base/options/option-kinds.js'
-import { fenced, read } from '../kv/option-shapes.js'
+import { fenced } from '../kv/option-shapes.js'
 
 /** An unset variable would otherwise take a job out of its order, or select the jobs of all tenants. */
 export const group = defined(string)
@@ -51,7 +51,6 @@ export const queueShapes = {
   pageJobs: shape({ ...waitShape, state: string, group, limit: number, cursor: stringOrNull }),
   configuration: shape({ ...waitShape, group }),
   retryLater: shape(due),
-  countJobs: shape({ ...read, limit: number }),
   retryJob: shape({ ...fenced, ...due, interrupt: boolean }),
   work: shape({ concurrency: number, onError: callback, signal }),
 }

@@ -19,7 +19,6 @@ import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { workOf } from '../base/store-work.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
-import { kvShapes } from '../kv/option-shapes.js'
 import { formatTag } from '../protocol/keys/sharding.js'
 import type { Store } from '../view/store.js'
 import type { Handler } from './attempt.js'
@@ -291,14 +290,13 @@ export class Queue<Data = unknown, Result = unknown> {
 
   /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
   async count(rawOptions?: WaitOptions): Promise<number> {
-    const options = checkOptions(queueShapes.countJobs, rawOptions)
+    const options = checkOptions(waitShape, rawOptions)
     const { plainPrefix, backlogPrefix, ungrouped, grouped } = this.#records
     const count = (...prefixes: string[]) =>
       Promise.all(prefixes.map((prefix) => this.#kv.count({ ...options, prefix })))
     // Jobs move from the first two prefixes to the others, and must not be missed by both counts.
     const counts = [...(await count(plainPrefix, backlogPrefix)), ...(await count(ungrouped.jobs, grouped.jobs))]
-    const total = counts.reduce((sum, each) => sum + each)
-    return Math.min(total, (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY)
+    return counts.reduce((sum, each) => sum + each)
   }
 
   /**
@@ -439,11 +437,9 @@ export class Queue<Data = unknown, Result = unknown> {
    * for await (const { id, error } of mails.failed()) console.log(id, error)
    */
   async *failed(rawOptions?: WaitOptions): AsyncGenerator<FailedJob<Data>, void, void> {
-    const options = checkOptions(kvShapes.viewScan, rawOptions)
-    let remaining = (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY
+    const options = checkOptions(waitShape, rawOptions)
     for (const { failed } of [this.#records.ungrouped, this.#records.grouped])
       for await (const { key, value } of this.#kv.view<JobRecord<Data>>(failed).scan(options)) {
-        if (remaining-- === 0) return
         const { data, attempts: attempt, occurrence, failedMs = 0 } = value
         const group = groupOf(key)
         const origin = { ...(group !== undefined && { group }), ...(occurrence && { occurrence }) }

@@ -75,7 +75,7 @@ const jobWarnings: Logger = { info: warnOfJob, warn: warnOfJob, error: warnOfJob
  */
 export function identifyStore(kv: object, nodeId: string, runtime: Runtime, logger: Logger | undefined): void {
   const work = workOf(kv)
-  const publish = publishTo(logger || jobWarnings)
+  const publish = publishTo(logger ?? jobWarnings)
   work.processName = processNameOf(nodeId, runtime)
   work.report = (level, text, fields) =>
     detached(() => publish({ level, text, atMs: runtime.wallClockMs(), ...fields, nodeId }))

@@ -120,7 +120,7 @@ export class StoreTotals {
     const all = this.#declarations.getOrInsertComputed(root, () => [])
     const existing = all.find((each) => each.definition.id === id && each.definition.digest === digest)
     if (existing !== undefined) return existing
-    this.#locks ??= createLocks(this.#kv, { prefix: totalsPrefix, ttlMs: electionTtlMs })
+    this.#locks ??= createLocks(this.#kv, { prefix: totalsPrefix, session: { ttlMs: electionTtlMs } })
     const declaration = new Declaration(definition, record, this.#locks)
     all.push(declaration)
     const leave = whenAborted(this.#closed.signal, () => declaration.end(this.#closed.signal.reason))

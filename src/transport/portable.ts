@@ -3,8 +3,11 @@
  * on that copy. `tcp()` and `transportFromModule()` are portable; an adapter object is not, because its code and state
  * cannot cross threads.
  *
- * Invariant: a transport is portable only while its methods are the package's own. A copy would lack any other.
+ * Invariants:
+ * 1. A transport is portable only while its methods are the package's own. A copy would lack any other.
+ * 2. Once a transport has had a copy, its `send` cannot be replaced, because the copy's frames would bypass it.
  */
+import { InvalidArgumentError } from '../base/errors.js'
 import { sharedAcrossReloads } from '../base/package-files.js'
 import type { TcpSecurity } from './tcp/credentials.js'
 import type { TcpOptions } from './tcp/options.js'
@@ -39,6 +42,7 @@ interface Portable {
   /** Whether the transport's options and state allow a copy. */
   canCopy(): boolean
   attach(copy: TransportCopy): TransportHandle
+  isSendFixed?: true
 }
 
 const portables = sharedAcrossReloads('portables', new WeakMap<Transport, Portable>())
@@ -52,14 +56,27 @@ export function isPortable(transport: Transport): boolean {
   if (portable === undefined || Object.getPrototypeOf(transport) !== portable.prototype) return false
   const isOriginal = ([name, { value, get }]: [string, PropertyDescriptor]) => {
     const current = Object.getOwnPropertyDescriptor(portable.prototype, name)
-    return !Object.hasOwn(transport, name) && current?.value === value && current?.get === get
+    const isShadowed = Object.hasOwn(transport, name) && !(name === 'send' && portable.isSendFixed)
+    return !isShadowed && current?.value === value && current?.get === get
   }
   return Object.entries(portable.members).every(isOriginal) && portable.canCopy()
 }
 
-/** Turns a portable transport into the handle on a copy. */
+/** Turns a portable transport into the handle on a copy. Throws InvalidArgumentError if it is no longer portable. */
 export function attachCopy(transport: Transport, copy: TransportCopy): TransportHandle {
-  return portables.get(transport)!.attach(copy)
+  if (!isPortable(transport)) throw new InvalidArgumentError('the transport was modified while the node was opening')
+  const portable = portables.get(transport)!
+  // The property is not configurable, because libraries for mocks define a method anew instead of assigning it.
+  if (!portable.isSendFixed)
+    Object.defineProperty(transport, 'send', { get: () => Reflect.get(portable.prototype, 'send'), set: refuseSend })
+  portable.isSendFixed = true
+  return portable.attach(copy)
+}
+
+function refuseSend(): never {
+  throw new InvalidArgumentError(
+    "The transport's `send` cannot be replaced, because the engine's thread would not call it: replace it before the node opens, or pass `thread: false`",
+  )
 }
 
 /** The transports that a Messenger currently has open, in this thread or in an engine's thread. */

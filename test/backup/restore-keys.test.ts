@@ -156,7 +156,7 @@ for (const [name, open] of Object.entries(sites))
     })
 
     it('neither revives nor frees a lock in the range', async () => {
-      await using locks = createLocks(kv, { prefix: 'd/locks/', ttlMs: hourMs })
+      await using locks = createLocks(kv, { prefix: 'd/locks/', session: { ttlMs: hourMs } })
       await kv.put('d/data', '')
       const earlier = await locks.acquire('earlier')
       await backUp()

@@ -1,6 +1,6 @@
 /** Tests long queues of one lock: their cost in store operations, their order, and their deadlines. */
 import { expect } from 'chai'
-import { createFence, type LockHandle, type Locks } from '../../src/lock/index.js'
+import { createFence, type Locks, type RunScope } from '../../src/lock/index.js'
 import { burst, countOperations } from '../support/store-operations.js'
 import { sized } from '../support/thorough.js'
 import { rejection, World } from './support/world.js'
@@ -70,14 +70,14 @@ describe('a burst on one lock', () => {
     const { runtime } = world
     const { kv, locks } = world.client('client')
     const holder = await runtime.settle(locks.acquire('a'))
-    const check = ({ token }: LockHandle) => expect(world.record('a').holder?.token).to.equal(Number(token))
+    const check = ({ token }: RunScope) => expect(world.record('a').holder?.token).to.equal(Number(token))
     // The next waiter is in another process, so this one does not learn of the deletion through a watch.
     const clients = [locks, world.client('other').locks]
     // With a listener, each waiter scans the queue on arrival, and never again.
     locks.on('waiting', nothing)
     const all = burst(40, async (index) => {
       await runtime.sleep(20 * index)
-      await clients[index % 2]!.withLock('a', {}, check)
+      await clients[index % 2]!.lock('a').run(check)
     })
     await runtime.advance(1000)
     await runtime.settle(kv.delete(`quorate/lock/{quorate/lock/a}##lock/${world.record('a').waiters[20]!.id}x`))
@@ -95,7 +95,7 @@ describe('a burst on one lock', () => {
         await runtime.sleep(runtime.random() * 2000)
         const mode = runtime.random() < 0.4 ? 'shared' : 'exclusive'
         const timeoutMs = runtime.random() < 0.5 ? 1 + runtime.random() * 1000 : undefined
-        const hold = async ({ token }: LockHandle) => {
+        const hold = async ({ token }: RunScope) => {
           holders.set(token, mode)
           if (holders.size > 1) expect([...holders.values()]).not.to.include('exclusive')
           expect(token > lastWriter).to.equal(true)
@@ -103,9 +103,11 @@ describe('a burst on one lock', () => {
           await runtime.sleep(runtime.random() * 60)
           holders.delete(token)
         }
-        await clients[index % 3]!.locks.withLock('a', { mode, timeoutMs }, hold).catch((error) => {
-          if (error.name !== 'LockTimeoutError') throw error
-        })
+        await clients[index % 3]!.locks.lock('a')
+          .run(hold, { mode, timeoutMs })
+          .catch((error) => {
+            if (error.name !== 'LockTimeoutError') throw error
+          })
       }
       await runtime.settle(burst(200, call))
     })

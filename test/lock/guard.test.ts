@@ -1,6 +1,7 @@
 /** Tests lock guards: the store rejects the writes of a former holder, however late they arrive. */
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
+import { createFence } from '../../src/lock/index.js'
 import { unreliableFaults } from '../../src/testing/model-kv.js'
 import { newSeed } from '../support/seed.js'
 import { rejection, World } from './support/world.js'
@@ -54,7 +55,7 @@ describe('the guard of a lock', () => {
     const reigns: bigint[] = []
     const work = async ({ locks, kv }: (typeof clients)[number]) => {
       for (let round = 0; round < 5; round++) {
-        await locks.withLock(name, {}, async (handle) => {
+        await locks.lock(name).run(async ({ handle }) => {
           reigns.push(handle.token)
           const fence = handle.guard()
           await kv.put('{order 7}/reign', `${handle.token}`, { fence })
@@ -93,7 +94,9 @@ describe('the guard of a lock', () => {
     for (const lock of [name, 'untagged'])
       await world.runtime.settle(
         locks.lock(lock).run(async (scope) => {
-          expect(() => Reflect.get(scope, 'fence')).to.throw(InvalidArgumentError, /`guard`.*`token`/)
+          const fence = Reflect.get(scope, 'fence')
+          expect((await rejection(kv.put(key, '', { fence }))).message).to.match(/`fence` is undefined.*`guard`/)
+          expect((await rejection(createFence(kv, 'file').check(fence))).message).to.include('`token`')
           const { handle: _handle, ...rest } = scope
           for (const options of [scope, { ...scope }, rest])
             for (const write of [() => kv.put(key, '', options), () => kv.batch([{ put: key, value: '' }], options)])

@@ -521,11 +521,7 @@ describe('a lock holder', () => {
     }
     await world.runtime.settle(async () => {
       for (const run of [rows, () => rows(), rows.bind(null)])
-        for (const call of [
-          () => locks.lock('l').run(run),
-          () => locks.withLock('l', {}, run),
-          () => locks.semaphore('l', 2).run(run),
-        ])
+        for (const call of [() => locks.lock('l').run(run), () => locks.semaphore('l', 2).run(run)])
           expect(String(await rejection(call()))).to.include('generator')
       expect((await locks.inspect('l')).holder).to.equal(null)
     })

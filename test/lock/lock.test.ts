@@ -10,6 +10,7 @@ import {
   LockLostError,
   LockNotHeldError,
   LockTimeoutError,
+  type RunScope,
 } from '../../src/lock/index.js'
 import { queuePrefix } from '../../src/lock/queue-entries.js'
 import { ModelKV } from '../../src/testing/model-kv.js'
@@ -569,7 +570,7 @@ describe('lock', () => {
         Promise.all(
           Array.from({ length: 100 }, async (_, number) => {
             const { locks } = world.client(`w${number}`, { ttlMs })
-            await locks.withLock('l', {}, async () => {
+            await locks.lock('l').run(async () => {
               expect(++inside).to.equal(1)
               await world.runtime.sleep(5)
               inside--
@@ -591,7 +592,7 @@ describe('lock', () => {
       for (let process = 0; process < 50; process++) {
         const { locks } = world.client(`${process}`, { ttlMs: 60_000 })
         for (let number = 0; number < 20; number++)
-          void locks.withLock('crowd', {}, () => {
+          void locks.lock('crowd').run(() => {
             served++
           })
       }
@@ -667,7 +668,7 @@ describe('lock', () => {
       const planted = new Error('planted')
       const failed = await world.runtime.settle(
         rejection(
-          locks.withLock('l', {}, () => {
+          locks.lock('l').run(() => {
             throw planted
           }),
         ),
@@ -681,11 +682,11 @@ describe('lock', () => {
         const world = new World(52)
         const a = world.client('a', { ttlMs })
         const b = world.client('b', { ttlMs })
-        const work = (handle: LockHandle) =>
+        const work = ({ signal }: RunScope) =>
           new Promise<string>((resolve) => {
-            handle.signal.addEventListener('abort', () => resolve('stopped by the signal'))
+            signal.addEventListener('abort', () => resolve('stopped by the signal'))
           })
-        const running = a.locks.withLock('l', { onLost }, work)
+        const running = a.locks.lock('l').run(work, { onLost })
         await world.runtime.advance(100)
         a.process.pause()
         await world.runtime.settle(b.locks.acquire('l'))

@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
 import type { Watch } from '../../src/kv/kv.js'
-import type { LockHandle } from '../../src/lock/index.js'
+import type { RunScope } from '../../src/lock/index.js'
 import { KnownQueue } from '../../src/lock/known-queue.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
@@ -41,7 +41,7 @@ describe('the waiters of one process', () => {
       }
       await world.runtime.settle(
         burst(18, async (index) => {
-          while (counts.length <= 150) await clients[index % processes]!.locks.withLock('l', {}, hold)
+          while (counts.length <= 150) await clients[index % processes]!.locks.lock('l').run(hold)
         }),
       )
       expect(counts[150]! - counts[50]!).to.be.closeTo(200, 2)
@@ -59,7 +59,7 @@ describe('the waiters of one process', () => {
         const { runtime } = world
         const clients = [3, 10, 40].map((maximumDelayMs) => world.client('client', { faults: { maximumDelayMs } }))
         const watches = clients.map(trackWatches)
-        const hold = async ({ token }: LockHandle) => {
+        const hold = async ({ token }: RunScope) => {
           expect(world.record().holder?.token).to.equal(Number(token))
           if (runtime.random() < 0.3) for (const watch of watches[Number(token) % 3]!) await watch.close()
           await runtime.sleep(30 * runtime.random())
@@ -67,12 +67,13 @@ describe('the waiters of one process', () => {
         const crowd = world.client('crowd').locks
         const giveUp = () =>
           crowd
-            .withLock('l', { timeoutMs: 1 + 1000 * runtime.random() }, hold)
+            .lock('l')
+            .run(hold, { timeoutMs: 1 + 1000 * runtime.random() })
             .catch((error) => expect(error.name).to.equal('LockTimeoutError'))
         const callOften = async (index: number) => {
           for (let call = 0; call < 4; call++) {
             await runtime.sleep(200 * runtime.random())
-            await clients[index % 3]!.locks.withLock('l', { timeoutMs: 60_000 }, hold)
+            await clients[index % 3]!.locks.lock('l').run(hold, { timeoutMs: 60_000 })
           }
         }
         await runtime.settle(Promise.all([burst(others, giveUp), burst(9, callOften)]))
@@ -128,7 +129,7 @@ describe('the waiters of one process', () => {
         // A call rejects if its entry is gone at the release.
         const calls: Promise<void>[] = []
         while (calls.length < 20) {
-          calls.push(locks.withLock('l', {}, () => {}))
+          calls.push(locks.lock('l').run(() => {}))
           await until(() => waiting === calls.length)
         }
         await kv.clear({ prefix: 'quorate/lock/' })
@@ -143,8 +144,8 @@ describe('the waiters of one process', () => {
     const { runtime } = world
     const { kv, locks } = world.client('client')
     await runtime.settle(locks.acquire('l'))
-    const check = ({ token }: LockHandle) => expect(world.record().holder?.token).to.equal(Number(token))
-    const all = burst(3, () => locks.withLock('l', {}, check))
+    const check = ({ token }: RunScope) => expect(world.record().holder?.token).to.equal(Number(token))
+    const all = burst(3, () => locks.lock('l').run(check))
     await runtime.advance(100)
     const { holder, waiters } = world.record()
     const then = [holder!, waiters[0]!].map(({ id }) => ({ delete: `quorate/lock/{quorate/lock/l}##lock/${id}x` }))

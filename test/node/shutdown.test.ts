@@ -78,7 +78,7 @@ describe('stopping a store', () => {
 
   it("keeps a running function's lock from the next owner of a local store, for its TTL", async () => {
     const location = join(directory, 'local')
-    const first = await openLocal({ location, locks: { ttlMs: 600_000 } })
+    const first = await openLocal({ location, locks: { session: { ttlMs: 600_000 } } })
     await enter(first.lock('running'))
     await first.close()
     for (const laterMs of [0, 600_000]) {

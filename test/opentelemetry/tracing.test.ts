@@ -197,7 +197,7 @@ describe('tracing', () => {
         await kv.view('secret/').count()
         await kv.count({ prefix: 'secret' })
         await kv.batch([{ put: Buffer.from('secret'), value: 'content' }])
-        await locks.withLock('secret', {}, () => {})
+        await locks.lock('secret').run(() => {})
         await new Queue(kv, 'private').add('content', { near: '{secret}' })
       })
       const texts = spans().map(({ name, attributes, status, events }) =>

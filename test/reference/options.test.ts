@@ -88,7 +88,12 @@ describe('the options of the reference', () => {
   let worker: AsyncDisposable
   after(() => worker[Symbol.asyncDispose]())
   // With one shard, one fence suits all keys.
-  const fixture = useFixture({ shards: 1, workers: 1, requestTimeoutMs: minuteMs, locks: { ttlMs: 60 * minuteMs } })
+  const fixture = useFixture({
+    shards: 1,
+    workers: 1,
+    requestTimeoutMs: minuteMs,
+    locks: { session: { ttlMs: 60 * minuteMs } },
+  })
   let lease: Lease
   before(async () => {
     worker = await openSharedWorker(fixture())

@@ -81,7 +81,7 @@ describe('a client that is restricted to a prefix', () => {
   let locks: ReturnType<typeof createLocks>
   before(async () => {
     site = await openSite()
-    locks = createLocks(site.node.kv, { prefix: 'shop/locks/', ttlMs: 3_600_000 })
+    locks = createLocks(site.node.kv, { prefix: 'shop/locks/', session: { ttlMs: 3_600_000 } })
     await locks.acquire('held')
     await site.node.kv.put('shop/doomed', '')
     await site.node.kv.view('shop/items/').withIndex('name', String).buildIndexes()

@@ -90,7 +90,7 @@ for (const thread of threadModes)
     })
 
     it('count one revocation and no error when an idle lock session ends', async () => {
-      const locks = createLocks(client.kv, { ttlMs: 600_000 })
+      const locks = createLocks(client.kv, { session: { ttlMs: 600_000 } })
       await (await locks.acquire('idle')).release()
       const growth = await growthOf(client, /_total\{operation="lease"/, () => locks.close())
       expect(growth).to.deep.equal({ 'operations_total{operation="lease"}': 1 })

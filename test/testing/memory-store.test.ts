@@ -69,7 +69,7 @@ describe('openMemory', () => {
   })
 
   it('keeps a lock through a long step, and passes it on when its holder is partitioned', async () => {
-    const store = await openMemory({ locks: { ttlMs: 3000 } })
+    const store = await openMemory({ locks: { session: { ttlMs: 3000 } } })
     const handle = await store.locks.acquire('{report}')
     let next: bigint | undefined
     const waiting = createLocks(store.connect().kv).acquire('{report}')
@@ -242,7 +242,12 @@ describe('openMemory', () => {
     await store.advance(50)
     expect(await read).to.equal('TIMEOUT')
 
-    const invalid = [{ shards: 0 }, { requestTimeoutMs: -1 }, { locks: { ttlMs: -1 } }, { location: './data' }]
+    const invalid = [
+      { shards: 0 },
+      { requestTimeoutMs: -1 },
+      { locks: { session: { ttlMs: -1 } } },
+      { location: './data' },
+    ]
     for (const options of invalid)
       expect(await codeOf(openMemory(options as MemoryOptions))).to.equal('INVALID_ARGUMENT')
     for (const durationMs of [-1, Number.NaN, Number.POSITIVE_INFINITY, '5' as never])

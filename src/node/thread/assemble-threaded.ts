@@ -93,7 +93,7 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
     runtime,
     router,
     isPaused: isBootstrapping,
-    channel: channelProxy(thread, id, (refusal) => {
+    channel: channelProxy(thread.link, id, (refusal) => {
       link.offer('reportRefusal', refusal)
       onRefused(refusal)
     }),

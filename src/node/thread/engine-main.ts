@@ -40,19 +40,6 @@ async function buildTransport(): Promise<Transport> {
 
 const logThread = new LogThread()
 const transport = await buildTransport()
-let isRelaying = false
-/** An application that replaces `send` of its handle, to inject faults for example, must see the node's frames. */
-const relayingTransport: Transport = {
-  get address() {
-    return transport.address
-  },
-  maxFrameBytes: transport.maxFrameBytes,
-  open: (onFrame, use) => transport.open(onFrame, use),
-  send: (to, frame) => (isRelaying ? link.offer('relayFrame', to, frame) : transport.send(to, frame)),
-  close: () => transport.close(),
-  onPeerState: (handler) => transport.onPeerState?.(handler),
-  certificates: () => transport.certificates?.() ?? [],
-}
 await logThread.started()
 
 link.serve({
@@ -61,9 +48,6 @@ link.serve({
   halt: () => nextTick(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)),
   secure: (security) => (transport as TcpTransport).secure(security),
   sendFrame: (to, frame) => transport.send(to, frame),
-  relayFrames: (isOn) => {
-    isRelaying = isOn
-  },
   closeTransport: () => transport.close(),
 })
 port.on('message', (batch) => link.receive(batch))
@@ -72,5 +56,5 @@ link.flush()
 
 const memberOptions = attachCredentials(options, (use) => link.call('credentials', [use]))
 await new EngineService(link)
-  .open({ ...memberOptions, transport: relayingTransport }, logThread)
+  .open({ ...memberOptions, transport }, logThread)
   .catch((error: unknown) => link.notify('failedToOpen', cloneError(error)))

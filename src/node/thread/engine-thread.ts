@@ -9,10 +9,8 @@ import { getDefaultResultOrder } from 'node:dns'
 import { getDefaultAutoSelectFamily } from 'node:net'
 import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
-import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
 import { moduleUrl } from '../../base/package-files.js'
-import { systemRuntime } from '../../base/runtime.js'
 import { startThread } from '../../base/threads.js'
 import { attachCopy, type TransportHandle, transportsInUse } from '../../transport/portable.js'
 import type { Address, Transport } from '../../transport/transport.js'
@@ -31,8 +29,6 @@ const resourceLimits = { maxYoungGenerationSizeMb: 24 }
 
 /** The longest time for which a synchronous call, such as `status`, blocks the application while the engine is busy. */
 export const queryTimeoutMs = 1000
-/** The interval at which the application's transport object is checked for a replaced `send`. */
-const patchPollMs = 250
 
 /** The threads that are running. They share one listener, however many nodes a process has. */
 const running = new Set<EngineThread>()
@@ -67,11 +63,8 @@ export class EngineThread {
   isDead = false
   readonly #worker: Worker
   readonly #transport: Transport
-  readonly #originalSend: Transport['send']
   readonly #handle: TransportHandle
   #isOpen = false
-  #isRelaying = false
-  readonly #patchPolls = new ControlLoop(systemRuntime, () => this.followPatches())
   #isStopping = false
   #hasTransport = true
 
@@ -83,7 +76,6 @@ export class EngineThread {
     const link: EngineLink = new Link({ side: 'application', port, answers, memory })
     this.link = link
     this.#transport = options.transport
-    this.#originalSend = options.transport.send
     this.#handle = attachCopy(options.transport, {
       send: (to, frame) => link.offer('sendFrame', to, frame),
       secure: (security) => {
@@ -119,7 +111,6 @@ export class EngineThread {
     link.serve({
       warning: (warning) => process.emitWarning(restoreError(warning) as Error),
       connectionRefused: (...args) => notify(() => this.#handle.onRefused?.(...args)),
-      relayFrame: (to, frame) => this.#transport.send(to, frame),
     })
     port.on('message', (batch) => link.receive(batch))
     let cause: unknown
@@ -143,21 +134,11 @@ export class EngineThread {
   setOpen(address: Address): void {
     this.#isOpen = true
     this.#handle.setAddress(address)
-    this.followPatches()
-    this.#patchPolls.start(patchPollMs)
-  }
-
-  /** Sends the node's frames through the application's transport object for as long as its `send` is replaced. */
-  followPatches(): void {
-    if ((this.#transport.send !== this.#originalSend) === this.#isRelaying) return
-    this.#isRelaying = !this.#isRelaying
-    this.link.notify('relayFrames', this.#isRelaying)
   }
 
   /** Ends the thread, and gives the transport back to the application. */
   async stop(): Promise<void> {
     this.#isStopping = true
-    this.#patchPolls.close()
     this.link.close(new ClosedError('The node is closed'))
     await this.#worker.terminate()
     this.releaseTransport()
@@ -167,7 +148,6 @@ export class EngineThread {
   releaseTransport(): void {
     if (!this.#hasTransport) return
     this.#hasTransport = false
-    this.#patchPolls.close()
     this.#handle.detach()
     transportsInUse.delete(this.#transport)
   }

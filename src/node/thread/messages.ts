@@ -104,8 +104,6 @@ export interface EngineFunctions {
   halt(): void
   secure(security: TcpSecurity): void
   sendFrame(to: Address, frame: Uint8Array): void
-  /** Sets whether outgoing frames take the way through `relayFrame`. */
-  relayFrames(isRelaying: boolean): void
   closeTransport(signal: AbortSignal): Promise<void>
   /** Stops the background work of the status, which from now on says that the node is closed. */
   beginClosing(): void
@@ -138,7 +136,6 @@ export interface ApplicationFunctions {
   warning(warning: ClonedError): void
   upgradeProgress(progress: UpgradeProgress): void
   connectionRefused(kind: TcpRefusal, remote: string, detail: string): void
-  relayFrame(to: Address, frame: Uint8Array): void
 }
 
 /** The link as the application's thread holds it. */

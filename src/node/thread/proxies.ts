@@ -9,21 +9,17 @@ import type { RequestChannel } from '../../shard/client/request-channel.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { PeerListener, Refusal, RequestHandler, RequestMessenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import type { EngineThread } from './engine-thread.js'
 import type { EngineLink } from './messages.js'
 
 export function channelProxy(
-  thread: EngineThread,
+  link: EngineLink,
   localNode: NodeId,
   onRefused: (refusal: Refusal) => void,
 ): RequestChannel {
-  const { link } = thread
   return {
     localNode,
-    send: (target, { requestId, kind, consistency = Consistency.linearizable, group }, payload) => {
-      thread.followPatches()
-      link.offer('request', target, requestId, kind, consistency, group, payload)
-    },
+    send: (target, { requestId, kind, consistency = Consistency.linearizable, group }, payload) =>
+      link.offer('request', target, requestId, kind, consistency, group, payload),
     flush: () => link.flush(),
     onReply: (listener) =>
       link.serve({

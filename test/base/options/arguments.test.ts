@@ -86,8 +86,6 @@ describe('invalid arguments', () => {
         'lock name': (invalid) => locks.lock(invalid),
         'acquire name': (invalid) => locks.acquire(invalid),
         'inspect name': (invalid) => locks.inspect(invalid),
-        'withLock callback': (invalid) =>
-          locks.withLock('lock', {}, typeof invalid === 'function' ? undefined : invalid),
         'run callback': (invalid) => locks.lock('lock').run(typeof invalid === 'function' ? undefined : invalid),
         mapReduce: (invalid) => store.mapReduce(invalid),
         'mapReduce input': (invalid) => store.mapReduce({ job: 'job', input: invalid, output: toArray() }),

@@ -144,7 +144,7 @@ describe('an option that a call accepts', () => {
 
   it('`ttlMs` of `createLocks` is the TTL of its locks', async () => {
     const { kv } = fixture()
-    const locks = createLocks(kv, { ttlMs: 600_000 })
+    const locks = createLocks(kv, { session: { ttlMs: 600_000 } })
     const handle = await locks.acquire('{long}')
     expect(await kv.ttlMs(handle.guard().key)).to.be.within(500_000, 600_000)
     await locks.close()
@@ -199,7 +199,7 @@ describe('invalid arguments', () => {
       ...[{ bootstrap: { nodes } }, { id: 'b', bootstrap: { nodes } }, { bootstrap: false, seeds: [''] }],
     ]
     const opens = [
-      ...[...common, { cacheBytes: Number.NaN }].map(
+      ...[...common, { tuning: { cacheBytes: Number.NaN } }].map(
         (extra) => () => openLocal({ location: 'new', ...(extra as object) }),
       ),
       ...[...common, ...ofNode].map((extra) => () => {

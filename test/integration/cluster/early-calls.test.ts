@@ -87,7 +87,7 @@ describe('calls on a node that is rejoining with an empty data directory', () =>
           txn: kv.txn({ then: [{ put: '{t}a', value: '1' }] }).then(({ succeeded }) => succeeded),
           leasedPut: kv.put('leased/{u}', '1', { lease }).then(({ version }) => version),
           leasedBatch: kv.batch([{ put: 'leased/{v}', value: '1', lease }]).then(({ revision }) => revision > 0),
-          lock: locks.withLock('report', {}, () => 'held'),
+          lock: locks.lock('report').run(() => 'held'),
           leader: locks
             .election('cron')
             .campaign()

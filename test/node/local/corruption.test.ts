@@ -148,7 +148,7 @@ describe('a corrupt local store', () => {
           recordKey('\0\0\xfe').equals(key) && failingReads-- > 0 ? Buffer.from('garbage') : database.getSync(key)
         return { ...database, getSync }
       }
-      const store = await openLocal({ location, shards: 1, openDatabase, recordCacheBytes: 0 })
+      const store = await openLocal({ location, shards: 1, openDatabase, tuning: { recordCacheBytes: 0 } })
       await store.kv.put('a', '1')
       failingReads = 1
       expectCorruption(await failureOf(store.kv.put('b', '1')), 'The size record of shard 0')

@@ -223,20 +223,26 @@ describe('a member on a thread of its own', () => {
     expect(Object.getOwnPropertyDescriptor(counters, 'framesSent')?.value).to.be.above(0)
   })
 
-  it('sends its frames through a send that is replaced while it runs', () => {
+  for (const [name, create] of Object.entries({
+    'tcp()': () => tcp({ listen }),
+    'a transport module': () => transportFromModule(controlledModule, { listen }),
+  }))
+    it(`refuses to replace the send of ${name}, which stays usable for another thread`, async () => {
+      const transport = create()
+      for (const _ of ['first', 'second'])
+        await withNode({ transport }, (node) => {
+          expect(node.status().thread).to.equal(true)
+          expect(() => Object.assign(transport, { send() {} })).to.throw(InvalidArgumentError, '`thread: false`')
+          expect(() => Object.defineProperty(transport, 'send', { value() {} })).to.throw(TypeError)
+        })
+    })
+
+  it('leaves a send that is replaced while it runs to a node with thread: false', () => {
     const transport = tcp({ listen })
-    return withNode({ transport }, (node) =>
+    return withNode({ transport, thread: false }, () =>
       withClient(tcp(), transport, async (client) => {
-        let [frames, isCut] = [0, false]
-        const send = transport.send.bind(transport)
-        transport.send = (to, frame) => {
-          frames++
-          if (!isCut) send(to, frame)
-        }
-        await node.kv.put('key', 'value')
-        expect((await client.kv.get('key'))?.version).to.equal(1)
-        expect(frames).to.be.above(0)
-        isCut = true
+        await client.kv.put('key', 'value')
+        transport.send = () => {}
         expect(await failureOf(client.kv.get('key', { timeoutMs: 100 }))).to.include({ code: 'TIMEOUT' })
       }),
     )

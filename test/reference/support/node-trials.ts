@@ -93,7 +93,7 @@ const replicate = (options: Options) =>
     expect(a.status().failure).to.not.exist
   })
 
-const useLocks = (locks: Options) => simulate({ locks }, (node) => node.locks.withLock('lock', {}, nothing))
+const useLocks = (locks: Options) => simulate({ locks }, (node) => node.locks.lock('lock').run(nothing))
 
 async function backUp(f: Fixture, options?: Options): Promise<string> {
   const path = newPath(f)
@@ -133,7 +133,7 @@ function openMember(options: Options): Promise<Node> {
 const openSamples = (f: Fixture) => ({
   ...each('requestTimeoutMs attemptTimeoutMs openTimeoutMs directoryTimeoutMs', minuteMs),
   ...each('limits tuning locks', {}),
-  ...each('taskMemoryBytes recordCacheBytes cacheBytes', 2 ** 20),
+  ...each('taskMemoryBytes', 2 ** 20),
   ...each('location temporaryFolder', newPath(f)),
   ...each('workers shards', 1),
   transport: [f.network.transport(newName())],
@@ -246,7 +246,7 @@ export const nodeTrials: Trials = {
   },
   'Options in locks': {
     samples: () => ({ session: [{}] }),
-    run: (locks, f) => (locks.runtime ? useDisk(openLocal, { locks }, f) : useLocks(locks)),
+    run: useLocks,
   },
   'Options in locks.session': {
     samples: () => each('lockDelayMs', 100),

@@ -190,14 +190,17 @@ export const storeTrials: Trials = {
     samples: () => ({ session: [{}] }),
     async run(options, f) {
       const locks = createLocks(f.kv, options)
-      await locks.withLock(newName(), {}, nothing).finally(() => locks.close())
+      await locks
+        .lock(newName())
+        .run(nothing)
+        .finally(() => locks.close())
     },
   },
   'locks.acquire, tryAcquire, acquireAll and election.campaign': listed(
     'locks.(acquire|tryAcquire|acquireAll)|election.campaign',
     { mode: ['exclusive'] },
   ),
-  'lock.run and locks.withLock': listed('lock.run|locks.withLock', { mode: ['exclusive', 'shared'] }),
+  'lock.run': listed('lock.run', { mode: ['exclusive', 'shared'] }),
   'handle.put': listed('handle.put'),
   'handle.delete': listed('handle.delete'),
   'locks.list': listed('locks.list'),
@@ -226,9 +229,9 @@ export const storeTrials: Trials = {
   'queue.cancel': changeTrial((queue, id, options) => queue.cancel(id, options)),
   'queue.operations': { samples: () => jobSamples, run: (add, f) => runQueue(f.kv, { add, isBatch: true }) },
   'queue.work': { samples: () => ({ onError: [nothing] }), run: (work, f) => runQueue(f.kv, { work }) },
-  'queue.get, result, counts, unschedule, schedules and listQueues': {
+  'queue.get, result, count, counts, failed, unschedule, schedules and listQueues': {
     async run(options, f) {
-      await listed('queue.(get|counts|unschedule|schedules)').run(options, f)
+      await listed('queue.(get|count|counts|failed|unschedule|schedules)').run(options, f)
       await listQueues(f.node.kv, options)
       await using _worker = f.queue.work(() => 7)
       expect(await f.queue.result(await f.queue.add('data', { id: newName() }), options)).to.equal(7)
@@ -264,7 +267,6 @@ export const storeTrials: Trials = {
     group: ['acme'],
     missed: ['latest', 'all', 'skip'],
   }),
-  'queue.count': listed('queue.count'),
   'queue.retry': {
     samples: () => jobSamples,
     async run(options, f) {
