@@ -26,7 +26,8 @@ const modulesIn = (/** @type {object} */ field) =>
 
 /** The modules that each kind of program or thread starts from. */
 const parts = {
-  api: ['index'],
+  // Every store needs the runner, whose modules would otherwise add small files.
+  api: ['index', 'mapreduce/runner'],
   local: ['index', 'node/local-store'],
   node: ['index', 'node/check-node-values', 'node/assemble-client', 'node/thread/assemble-threaded'],
   tcp: ['transport/tcp'],

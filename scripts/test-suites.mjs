@@ -106,6 +106,7 @@ const checks = [
   'docs/reference',
   'docs/pages',
   'docs/errors',
+  'docs/exports',
   'docs/hazards',
   'package/loading',
   'base/options/surplus-arguments',

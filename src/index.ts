@@ -20,7 +20,23 @@ export type {
   VerifyArchiveOptions,
 } from './base/archive-types.js'
 export type { ErrorCode } from './base/error-codes.js'
-export * from './base/errors.js'
+export {
+  ClosedError,
+  CompactedError,
+  type ConditionCode,
+  ConditionFailedError,
+  CorruptionError,
+  InvalidArgumentError,
+  LeaseLostError,
+  NoSpaceError,
+  OutcomeUnknownError,
+  OverloadedError,
+  QuorateError,
+  type QuorateErrorOptions,
+  RefusedError,
+  UnavailableError,
+  UniqueIndexError,
+} from './base/errors.js'
 export type { Durations } from './base/histogram.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { NoticeCode, NoticeFields } from './base/notice-fields.js'
@@ -61,19 +77,6 @@ export type { GroupStatus } from './engine/group-status.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/migrations/upgrade-progress.js'
 export type { DiskReserve, DiskSpaceStatus } from './engine/space/space-monitor.js'
 export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'
-export type {
-  CorruptFile,
-  Database,
-  DatabaseBatch,
-  DatabaseCopy,
-  DatabaseIterator,
-  DatabaseOptions,
-  DatabaseRange,
-  DatabaseReader,
-  DatabaseSnapshot,
-  OpenDatabase,
-  Pace,
-} from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
 export type * from './kv/kv.js'
 export type * from './kv/transaction.js'
@@ -89,7 +92,6 @@ export {
   fromKv,
   JobCancelledError,
   JobFailedError,
-  JobHandle,
   OutputExistsError,
   openOutput,
   parseNumber,

@@ -50,10 +50,7 @@ export class Sample {
 }`
 
 describe('floating promises', () => {
-  // The conformance suites are tests: a rejection in them should fail the test.
-  const paths = listSources(join(root, 'src'))
-    .filter((path) => !path.startsWith('testing/kv-suite/'))
-    .map((path) => join(root, 'src', path))
+  const paths = listSources(join(root, 'src')).map((path) => join(root, 'src', path))
   let program: ts.Program
 
   before(() => {

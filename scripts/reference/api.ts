@@ -18,7 +18,7 @@ import { ApiLayout, pageNameOf } from './api-layout.js'
 import { themeFor } from './api-theme.js'
 
 /** Unions that public types use without exporting them. A reference to any other unexported type is a problem. */
-const privateAliases = ['DatabaseName', 'StepKind']
+const privateAliases = ['DatabaseName']
 
 const options: TypeDocOptions & PluginOptions = {
   name: 'quorate',

@@ -247,8 +247,6 @@ export interface MapReduce {
   aggregate: q.AggregateParams
   /** `parseNumber` */
   parseNumber: q.ParseNumberOptions
-  /** `new JobRunner` */
-  jobRunner: q.JobRunnerOptions
 }
 
 /** Administration */

@@ -84,7 +84,8 @@ class OptionsWriter {
     const subsections: string[] = []
     const refer = (link: string, name: string) => elsewhere.set(link, [...(elsewhere.get(link) ?? []), code(name)])
     const isRequired = (name: string) => Number(kinds[name]?.isRequired ?? requires(type, name))
-    for (const name of Object.keys(kinds).sort((a, b) => isRequired(b) - isRequired(a))) {
+    const names = Object.keys(kinds).filter((name) => !kinds[name]?.isInternal)
+    for (const name of names.sort((a, b) => isRequired(b) - isRequired(a))) {
       const declarations = this.#declarationsOf(type, name)
       const own = declarations.filter((each) => !this.#program.isSourceFileFromExternalLibrary(each.getSourceFile()))
       const declaration = own.find((each) => descriptionOf(each) !== '')

@@ -23,7 +23,7 @@
  * then open the node again.
  */
 
-import { inspect, types } from 'node:util'
+import { inspect } from 'node:util'
 import type { ErrorCode } from './error-codes.js'
 import { optionsNamedIn } from './message-text.js'
 
@@ -247,9 +247,13 @@ export function messageOf(error: unknown): string {
   }
 }
 
-/** Whether a value is an error from any realm. `instanceof` recognizes only the current realm. */
+/**
+ * Whether a value that foreign code has thrown is an error. `instanceof` alone misses the errors of other realms.
+ * `Error.isError` alone misses those that only inherit from `Error.prototype`, as in many older packages, and Bun's
+ * DOMException.
+ */
 export function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value)
+  return value instanceof Error || Error.isError(value)
 }
 
 /**

@@ -3,6 +3,7 @@ import { encryptionKey } from '../backup/option-shapes.js'
 import {
   boolean,
   callback,
+  internal,
   numbers,
   required,
   runtime,
@@ -11,7 +12,12 @@ import {
   waitShape,
 } from '../base/options/option-kinds.js'
 
-export const directory = shape({ location: required(string), openDatabase: callback, onUpgrade: callback, runtime })
+export const directory = shape({
+  location: required(string),
+  openDatabase: internal(callback),
+  onUpgrade: callback,
+  runtime,
+})
 
 export const clusterShapes = {
   addGroup: shape({ ...waitShape, requestId: string }),

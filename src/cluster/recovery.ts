@@ -23,7 +23,7 @@ export interface FolderOptions {
   readonly location: string
   /** Reports progress if a directory in an older format has to be upgraded first, as in `openNode`. */
   readonly onUpgrade?: OnUpgrade | undefined
-  /** Replaces the function that opens a LevelDB database. Intended for simulations. Default: LevelDB on disk. */
+  /** @internal Replaces the function that opens a LevelDB database, for the simulators and tests. */
   readonly openDatabase?: OpenDatabase | undefined
   /** The source of time, timers and randomness, for simulations. Default: the system's. */
   readonly runtime?: Runtime | undefined

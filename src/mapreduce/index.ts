@@ -2,21 +2,9 @@
 
 export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
-export type { PartialOptions } from '../base/options/option-kinds.js'
-export type { Cancel, Runtime } from '../base/runtime.js'
 export type { JobStorageOptions, S3Credentials, S3Options } from '../base/urls.js'
 export type * from '../kv/kv.js'
 export type * from '../kv/transaction.js'
-export type {
-  Channel,
-  MessageHandler,
-  MessengerFace,
-  PeerListener,
-  RequestHandler,
-  RequestOptions,
-  Sender,
-} from '../transport/rpc/messenger-types.js'
-export type { Address, Identity, PeerState, Rights } from '../transport/transport.js'
 export type * from '../view/store.js'
 export type * from '../view/view.js'
 export type { AggregateParams, AggregateRow } from './api/aggregate-params.js'
@@ -58,7 +46,7 @@ export {
   type StreamingJobDefinition,
   type TaskContext,
 } from './api/job.js'
-export { JobHandle } from './api/job-handle.js'
+export type { JobHandle } from './api/job-handle.js'
 export type { JobOptions } from './api/job-options.js'
 export type { JobResult, JobStats, JobSummary } from './api/job-result.js'
 export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
@@ -83,18 +71,9 @@ export {
 } from './api/output.js'
 export { type ParseNumberOptions, parseNumber } from './api/parse-number.js'
 export type * from './api/registered-jobs.js'
-export type { PeerAddress, Placement } from './api/runner-context.js'
 export { type FromKvOptions, fromKv, type InputSnapshotOptions } from './api/store-input.js'
-export {
-  type ClaimTiming,
-  type CoordinatorTiming,
-  defaultJobTiming,
-  type JobTiming,
-  type RecordTiming,
-} from './api/timing.js'
 export type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord, ViewSignature } from './api/views.js'
 export type { Committed, Manifest } from './output/manifest.js'
-export { OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
-export { JobRunner, type JobStatus } from './runner.js'
-export type { JobRunnerOptions } from './runner-options.js'
+export { type OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
+export type { JobStatus } from './runner.js'
 export type { DecimalMark } from './util/number-text.js'

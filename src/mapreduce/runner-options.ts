@@ -3,7 +3,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { takeOptions, withDefaults } from '../base/options/options.js'
+import { withDefaults } from '../base/options/options.js'
 import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -13,7 +13,6 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs, checkOwnName } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
-import { jobShapes } from './api/option-shapes.js'
 import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
 import { defaultJobTiming, type JobTiming } from './api/timing.js'
 import { Loopback } from './protocol/loopback.js'
@@ -69,8 +68,6 @@ export interface JobRunnerOptions {
 }
 
 const mebibyte = 1024 * 1024
-/** The longest TTL that the store accepts. */
-const maxTtlMs = 3650 * 86_400_000
 
 /** Validates the options that a node passes on to its runner. Throws InvalidArgumentError. */
 export function checkTaskOptions(
@@ -109,19 +106,12 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 
 /** @throws InvalidArgumentError if an option is invalid */
 export function createContext(
-  rawOptions: JobRunnerOptions,
+  options: JobRunnerOptions,
   location?: string,
 ): RunnerContext & { readonly messenger: Loopback } {
-  const options = takeOptions(jobShapes.jobRunner, rawOptions)
   const { kv, placement, nodeId, peers, workers, taskHeapBytes, taskMemoryBytes } = options
-  if (nodeId === '' || !nodeId.isWellFormed())
-    throw new InvalidArgumentError(
-      `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
-    )
   checkTaskOptions(options)
   checkJobStorage(options.jobStorage)
-  checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
-  const timing = timingOf(options.timing)
   const jobs = { ...builtInJobs, ...options.jobs }
   const { temporaryFolder, runtime = systemRuntime } = options
   const formerDirectory = nodeDirectoryOf(temporaryFolder, nodeId)
@@ -141,24 +131,8 @@ export function createContext(
     runtime,
     ...taskSizes({ workers, taskHeapBytes, taskMemoryBytes }, availableResources()),
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
-    timing,
+    timing: withDefaults(defaultJobTiming, options.timing),
   }
-}
-
-function timingOf(options: JobRunnerOptions['timing']): Required<JobTiming> {
-  const timing = withDefaults(defaultJobTiming, options)
-  const { record, claim, coordinatorTimeoutMs, nodeTimeoutMs, ...intervals } = timing
-  const checkAtLeast = (min: number, times: Readonly<Record<string, number>>) => {
-    for (const [name, value] of Object.entries(times))
-      if (!(value >= min))
-        throw new InvalidArgumentError(`\`${name}\` must be a number of at least ${min}, got ${value}`)
-  }
-  checkAtLeast(0, { ...intervals, ...claim })
-  checkAtLeast(1, { coordinatorTimeoutMs, nodeTimeoutMs })
-  for (const [name, ttlMs] of Object.entries(record))
-    if (!(ttlMs >= 1 && (ttlMs <= maxTtlMs || ttlMs === Number.POSITIVE_INFINITY)))
-      throw new InvalidArgumentError(`\`${name}\` must be from 1 to ${maxTtlMs} (ten years), or Infinity, got ${ttlMs}`)
-  return timing
 }
 
 /** The nodes other than this one that may run tasks. */

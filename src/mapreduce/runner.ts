@@ -14,7 +14,7 @@ import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
 import { waitShape } from '../base/options/option-kinds.js'
-import { checkSurplus, takeOptions } from '../base/options/options.js'
+import { takeOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { JobCancelledError } from './api/errors.js'
@@ -51,7 +51,7 @@ export interface JobStatus {
 
 /**
  * Runs MapReduce jobs on one node: it coordinates the jobs that are started here, and runs tasks for the jobs of all
- * nodes. `openNode` and `openLocal` create one for `mapReduce`. Create your own to run jobs on another `KV`.
+ * nodes. `openNode` and `openLocal` create one for `mapReduce`.
  */
 export class JobRunner {
   readonly #context: RunnerContext
@@ -67,7 +67,6 @@ export class JobRunner {
    * @throws InvalidArgumentError if an option is invalid, with the code `INVALID_JOB` for an entry of `jobs`
    */
   constructor(options: JobRunnerOptions, location?: string) {
-    checkSurplus('new JobRunner', 2, arguments)
     const context = createContext(options, location)
     const { messenger, timing, peers, hasJobs } = context
     this.#context = context
@@ -101,12 +100,6 @@ export class JobRunner {
   /**
    * Starts a job on the cluster, coordinated from this node. Errors that occur after the start reject `result()`.
    *
-   * @example
-   * ```ts
-   * const job = runner.run({ job: 'word-count', input: fromKv({ prefix: 'doc/' }), output: toArray() })
-   * const { output } = await job.result()
-   * ```
-   *
    * @throws InvalidArgumentError if an option is invalid, or if 64 jobs are already running from this node
    * @throws ClosedError if the runner is closed
    */
@@ -138,9 +131,6 @@ export class JobRunner {
    * kept for ten minutes. The result of a `toArray` job is kept only if it is small, or if the node that started the
    * job is gone. For an unknown job, `result()` rejects with the code `UNKNOWN_JOB`.
    *
-   * @example
-   * const { jobId } = runner.run({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
-   * const { counters } = await runner.job(jobId).result()
    * @throws InvalidArgumentError if `jobId` is not a string of 1 to 200 characters
    * @throws ClosedError if the runner is closed
    */
@@ -153,8 +143,6 @@ export class JobRunner {
   /**
    * Lists the jobs of all nodes that are running, and then those that ended in the last ten minutes.
    *
-   * @example
-   * for (const { jobId, state } of await runner.jobs()) console.log(jobId, state)
    * @throws UnavailableError `TIMEOUT` if one of its reads of the store takes longer than `timeoutMs`
    */
   async jobs(options?: WaitOptions): Promise<JobSummary[]> {
@@ -173,9 +161,6 @@ export class JobRunner {
 
   /**
    * Returns the status of each running job that this node coordinates.
-   *
-   * @example
-   * for (const { job, phase, done, total } of runner.running()) console.log(`${job}: ${phase} ${done}/${total}`)
    */
   running(): JobStatus[] {
     return this.#jobs.entries().map(([jobId, { name, id = jobId, startedMs, events }]) => {
@@ -195,9 +180,6 @@ export class JobRunner {
    * Closes the runner. It cancels the jobs that were started here, and leaves detached jobs and jobs that it took over
    * to other nodes. It drops the tasks that it runs, kills their processes and removes all temporary files.
    * Idempotent.
-   *
-   * @example
-   * await runner.close()
    */
   async close(): Promise<void> {
     await this.#jobs.close()

@@ -18,15 +18,8 @@ import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Locks, NamedLock } from '../lock/index.js'
-import type {
-  JobHandle,
-  JobName,
-  JobOptions,
-  JobOutput,
-  JobRunner,
-  JobSummary,
-  NeededParams,
-} from '../mapreduce/index.js'
+import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
+import type { JobRunner } from '../mapreduce/runner.js'
 import type { Monitor, StoreStatus } from '../status/store-status.js'
 import type { StoreTotals } from '../totals/store-totals.js'
 import type { Amounts, Totals, TotalsFunction } from '../totals/types.js'

@@ -149,8 +149,8 @@ export interface DataOptions {
    */
   readonly onUpgrade?: OnUpgrade | undefined
   /**
-   * Replaces the function that opens a LevelDB database. Intended for simulations. A node then needs no directory on
-   * disk, and keeps its Raft log in the database `log` instead of in files. Default: LevelDB on disk.
+   * @internal Replaces the function that opens a LevelDB database, for the simulators and tests. A node then needs no
+   * directory on disk, and keeps its Raft log in the database `log` instead of in files.
    */
   readonly openDatabase?: OpenDatabase | undefined
 }
@@ -188,7 +188,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * Lets a node whose data directory is too corrupt to open move its data into the subdirectory `corrupt-TIME`, and
    * join its cluster again without data. It does so only if the other nodes confirm within `openTimeoutMs` that each of
    * its groups has a healthy majority without it. Otherwise `openNode` rejects with CorruptionError, as it does without
-   * this option. Nothing is deleted. It cannot be combined with `openDatabase`. Default: false.
+   * this option. Nothing is deleted. Default: false.
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })
@@ -223,9 +223,9 @@ export interface MemberOptions extends CommonOptions, DataOptions {
   readonly deadAfterMs?: number | undefined
   /**
    * Whether Raft, storage and the network run on a thread of their own, so that a busy application does not slow down
-   * the cluster. That requires an unmodified `tcp()` or `transportFromModule()`, and neither `runtime` nor
-   * `openDatabase`. If the thread cannot be started, as in a bundle, the node runs in the calling thread and logs a
-   * warning. `status().thread` shows the result. Default: true if the other options allow it.
+   * the cluster. That requires an unmodified `tcp()` or `transportFromModule()`, and no `runtime`. If the thread
+   * cannot be started, as in a bundle, the node runs in the calling thread and logs a warning.
+   * `status().thread` shows the result. Default: true if the other options allow it.
    *
    * @example
    * const transport = tcp({ listen: '127.0.0.1:7001' })

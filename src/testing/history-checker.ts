@@ -49,14 +49,8 @@ export type CheckResult =
 /**
  * Checks whether a history is linearizable. The operations may be in any order, but their times must come from one
  * clock.
- *
- * @example
- * const result = checkHistory(history.operations)
- * if (!result.ok) console.error(result.key, result.message)
  */
 export function checkHistory(operations: readonly Operation[], options: CheckOptions = {}): CheckResult {
-  checkSurplus('checkHistory', 2, arguments)
-  checkOptions(testingShapes.checkHistory, options)
   const byKey = new Map<string, Operation[]>()
   for (const operation of operations) {
     const list = byKey.get(operation.key)
@@ -74,13 +68,14 @@ export function checkHistory(operations: readonly Operation[], options: CheckOpt
 
 /**
  * Throws an Error with a report if the history is not linearizable, or if the search exceeds `maxConfigurations`.
+ * The operations may be in any order, but their times must come from one clock.
  *
  * @example
  * assertLinearizable(history.operations)
  */
 export function assertLinearizable(operations: readonly Operation[], options: CheckOptions = {}): void {
   checkSurplus('assertLinearizable', 2, arguments)
-  const result = checkHistory(operations, options)
+  const result = checkHistory(operations, checkOptions(testingShapes.assertLinearizable, options))
   if (!result.ok)
     throw new Error(
       `The history is ${result.reason === 'out-of-budget' ? 'undecided' : 'not linearizable'} at key "${result.key}": ${result.message}`,

@@ -146,7 +146,7 @@ export interface ModelKVOptions {
    * `SimulatedRuntime` itself.
    */
   readonly network?: Runtime | undefined
-  /** The store that all clients of one simulated cluster share. Default: a new store. */
+  /** The `store` of another client, whose data this one then shares. Default: a new store. */
   readonly store?: ModelStore | undefined
   /** The network faults. Omitted fields default to `reliableFaults`. */
   readonly faults?: PartialOptions<ModelFaults> | undefined
@@ -182,7 +182,7 @@ type Outcome<T> = { readonly value: T } | { readonly error: unknown }
  * await runtime.settle(kv.put('k', 'v'))
  */
 export class ModelKV implements Store {
-  /** The underlying store. Tests may inspect it, and modify it without going through the client. */
+  /** The data of this client. Pass it as the option `store` of another client, which then shares it. */
   readonly store: ModelStore
   /** The network faults. They may be changed at any time, and apply to messages sent afterwards. */
   faults: ModelFaults

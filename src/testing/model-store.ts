@@ -12,14 +12,11 @@
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
-import { checkOptions, checkSurplus } from '../base/options/options.js'
-import { checkedMethods } from '../base/public-calls.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../protocol/entries/transaction.js'
 import { GuardSet } from '../protocol/keys/index-guards.js'
-import { testingShapes } from './option-shapes.js'
 
 /** Allows a write only while `key` still has this revision. */
 export interface ModelFence {
@@ -102,9 +99,9 @@ export interface ModelLease {
 /** The default number of recent writes that a store retains for watches. */
 const keptWrites = 10_000
 
-/** The data behind `ModelKV`. Pass one store to several clients to simulate a cluster that they share. */
+/** The data behind a `ModelKV`. Pass its `store` to further clients to simulate a cluster that they share. */
 export class ModelStore {
-  /** The active leases, by id. */
+  /** @internal The active leases, by id. */
   readonly leases = new Map<string, ModelLease>()
   /** @internal The open snapshots by id, each with the time until which its readers keep it. */
   readonly snapshots = new Map<string, { copy: ModelStore; timeMs: number; holders: Map<object, number> }>()
@@ -120,14 +117,13 @@ export class ModelStore {
   #writes: ModelWrite[] = []
   readonly #listeners = new Set<(key: string) => void>()
 
+  /** @internal */
   constructor(
     options: {
       readonly onWrite?: ((write: ModelWrite) => void) | undefined
       readonly keptWrites?: number | undefined
     } = {},
   ) {
-    checkSurplus('new ModelStore', 1, arguments)
-    checkOptions(testingShapes.modelStore, options)
     this.#onWrite = options.onWrite
     this.#keptWrites = options.keptWrites ?? keptWrites
   }
@@ -153,33 +149,34 @@ export class ModelStore {
     for (const listener of [...this.#listeners]) listener(key)
   }
 
-  /** Returns the writes after a revision, or undefined if they are not all retained. */
+  /** @internal Returns the writes after a revision, or undefined if they are not all retained. */
   writesAfter(revision: number): readonly ModelWrite[] | undefined {
     if (revision > this.#revision || revision < this.oldestPosition) return undefined
     return this.#writes.filter((write) => write.revision > revision)
   }
 
-  /** The lowest revision after which all writes are retained. */
+  /** @internal The lowest revision after which all writes are retained. */
   get oldestPosition(): number {
     return (this.#writes[0]?.revision ?? this.#revision + 1) - 1
   }
 
-  /** Calls the listener on each write, with the key as a latin1 string. Returns a function that unsubscribes. */
+  /** @internal Calls the listener on each write, with the key as a latin1 string. Returns a function that unsubscribes. */
   onChange(listener: (key: string) => void): () => void {
     this.#listeners.add(listener)
     return () => this.#listeners.delete(listener)
   }
 
-  /** The revision of the latest write, or 0 before the first. */
+  /** @internal The revision of the latest write, or 0 before the first. */
   get revision(): number {
     return this.#revision
   }
 
-  /** The number of keys. */
+  /** @internal The number of keys. */
   get size(): number {
     return this.#entries.size
   }
 
+  /** @internal */
   read(key: Uint8Array): KeyValue | undefined {
     const id = modelKey(key)
     const entry = this.#entries.get(id)
@@ -189,17 +186,19 @@ export class ModelStore {
   /**
    * The time at which a key expires, in milliseconds. It is Infinity if the key never expires, and undefined if it is
    * absent.
+   * @internal
    */
   endsMs(key: Uint8Array): number | undefined {
     const entry = this.#entries.get(modelKey(key))
     return entry && (entry.lifetime?.endsMs ?? Number.POSITIVE_INFINITY)
   }
 
-  /** Returns the expiry of a key, or undefined if it has none or is absent. */
+  /** @internal Returns the expiry of a key, or undefined if it has none or is absent. */
   lifetimeOf(key: Uint8Array): ModelLifetime | undefined {
     return this.#entries.get(modelKey(key))?.lifetime
   }
 
+  /** @internal */
   write(key: Uint8Array, value: Uint8Array, condition?: ModelCondition, lifetime?: ModelLifetime): WriteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)
@@ -216,6 +215,7 @@ export class ModelStore {
     return { version: entry.version, revision: entry.revision }
   }
 
+  /** @internal */
   remove(key: Uint8Array, condition?: ModelCondition): DeleteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)
@@ -228,7 +228,7 @@ export class ModelStore {
     return { deleted: true, revision: this.#revision }
   }
 
-  /** Adds to the integer that a key holds. `lifetime` applies only if the increment creates the key. */
+  /** @internal Adds to the integer that a key holds. `lifetime` applies only if the increment creates the key. */
   increment(
     key: Uint8Array,
     by: bigint,
@@ -250,13 +250,14 @@ export class ModelStore {
     }
   }
 
-  /** Deletes all keys that share this expiry. */
+  /** @internal Deletes all keys that share this expiry. */
   end(lifetime: ModelLifetime): void {
     const expired = [...this.#entries].filter(([, entry]) => entry.lifetime === lifetime)
     if (expired.length > 0) this.#revision++
     for (const [id] of expired) this.#replace(id, undefined)
   }
 
+  /** @internal */
   transact(
     { compares, branches }: Transaction,
     condition?: ModelCondition,
@@ -329,7 +330,7 @@ export class ModelStore {
     if (ifVersion !== found.version || ifRevision !== found.revision) throw conditionError(key, condition, found)
   }
 
-  /** Returns up to `limit` current entries of the range, in the range's direction. */
+  /** @internal Returns up to `limit` current entries of the range, in the range's direction. */
   page(range: ModelRange, limit: number): KeyValue[] {
     this.#sortedKeys ??= [...this.#entries.keys()].sort()
     const keys = this.#sortedKeys
@@ -345,8 +346,6 @@ export class ModelStore {
     return result
   }
 }
-
-checkedMethods(ModelStore.prototype)
 
 function toKeyValue(key: string, entry: Entry): KeyValue {
   return { key: keyBytes(key), value: entry.value.slice(), version: entry.version, revision: entry.revision }

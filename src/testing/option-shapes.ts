@@ -1,4 +1,4 @@
-/** The options of the store in memory, the models, the simulated runtime and the conformance suites. */
+/** The options of the store in memory, the model, the simulated runtime and the transport suite. */
 import { callback, nested, number, record, runtime, shape, string } from '../base/options/option-kinds.js'
 import { writeLimits } from '../kv/option-shapes.js'
 import { lockSettings } from '../lock/option-shapes.js'
@@ -12,7 +12,6 @@ const modelFaults = shape({
   slowMs: number,
   refused: number,
 })
-const suite = shape({ describe: callback, it: callback, name: string, manifest: record, create: callback })
 
 export const testingShapes = {
   memory: shape({
@@ -34,12 +33,17 @@ export const testingShapes = {
     pageEntries: number,
     shards: number,
   }),
-  modelStore: shape({ onWrite: callback, keptWrites: number }),
   simulation: shape({ seed: number }),
   process: shape({ clockRate: number }),
   settle: shape({ maxSimulatedMs: number, maxEvents: number }),
   history: shape({ runtime }),
-  checkHistory: shape({ maxConfigurations: number }),
-  kvSuite: suite,
-  transportSuite: shape({ ...suite, patienceMs: number }),
+  assertLinearizable: shape({ maxConfigurations: number }),
+  transportSuite: shape({
+    describe: callback,
+    it: callback,
+    name: string,
+    manifest: record,
+    create: callback,
+    patienceMs: number,
+  }),
 }

@@ -6,7 +6,6 @@
  * passes BigCrush.
  */
 
-import { checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 
 /** Hashes a string to 32 bits, using FNV-1a with a final avalanche step. */
@@ -29,8 +28,8 @@ export class SeededRandom {
   #c: number
   #counter = 1
 
+  /** @internal */
   constructor(seed: number, name = '') {
-    checkSurplus('new SeededRandom', 2, arguments)
     const label = `${seed}/${name}`
     this.#a = hash32(label, 1)
     this.#b = hash32(label, 2)

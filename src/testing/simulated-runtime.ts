@@ -280,7 +280,7 @@ function isBefore(left: SimulatedEvent, right: SimulatedEvent): boolean {
 }
 
 /**
- * The Runtime of one process in a simulation.
+ * The Runtime of one process in a simulation. `SimulatedRuntime.process` creates it.
  *
  * While the process is paused, its clock keeps running but its tasks do not. Everything that became due runs in order
  * as soon as `resume` is called (hazards p6, t4, t5). A process that is never resumed behaves as if it had been killed.
@@ -297,9 +297,8 @@ export class SimulatedProcess implements Runtime {
   #sleptMs = 0
   #wallClockOffsetMs = 0
 
-  /** Use `SimulatedRuntime.process` to create one. A `clockRate` of 1.05 makes the clock run five percent fast. */
+  /** @internal A `clockRate` of 1.05 makes the clock run five percent fast. */
   constructor(runtime: SimulatedRuntime, random: SeededRandom, clockRate: number) {
-    checkSurplus('new SimulatedProcess', 3, arguments)
     this.#runtime = runtime
     this.#random = random
     this.#clockRate = clockRate

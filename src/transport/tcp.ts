@@ -42,9 +42,10 @@ import type {
 } from './transport.js'
 
 export type { TcpCertificates } from './tcp/certificate-set.js'
-export { TcpCounters, type TcpRefusal } from './tcp/connection.js'
+export type { TcpCounters, TcpRefusal } from './tcp/connection.js'
 export type { TcpClient, TcpSecurity } from './tcp/credentials.js'
 export type { TcpOptions } from './tcp/options.js'
+export type { TcpTransport }
 
 /** Timeouts are checked at this interval, or four times per shortest timeout if that is more often. */
 const maxSweepIntervalMs = 250
@@ -52,7 +53,7 @@ const maxSweepIntervalMs = 250
 const closeGraceMs = 200
 
 /** A `Transport` over TCP, with optional TLS. Create one with {@link tcp}. */
-export class TcpTransport implements Transport {
+class TcpTransport implements Transport {
   /** Counts of frames, connections and failures, for monitoring. */
   readonly counters = new TcpCounters()
   /** The size of the largest frame that is sent or accepted, in bytes. */
@@ -70,8 +71,8 @@ export class TcpTransport implements Transport {
   #plainOptions: TcpOptions
   #copy: TransportCopy | null = null
 
-  constructor(options: TcpOptions = noOptions) {
-    checkSurplus('new TcpTransport', 1, arguments)
+  /** @internal */
+  constructor(options: TcpOptions) {
     const checked = takeOptions(transportShapes.tcp, options)
     this.#endpoint = new Endpoint(checked, this.counters, () => this.#scheduleSweep())
     this.#dialer = new Dialer(this.#endpoint)

@@ -6,4 +6,29 @@
  */
 import type { ExampleException } from './support/released-manual.js'
 
-export const exampleExceptions: readonly ExampleException[] = []
+const runner = { file: 'src/mapreduce/runner.ts', upgradeStep: '`runner.run` becomes `store.mapReduce`' }
+
+export const exampleExceptions: readonly ExampleException[] = [
+  {
+    file: 'src/lock/types.ts',
+    replace: "withLock('{report}', { timeoutMs: 5000 }, (handle) => handle.put('{report}/state', 'written'))",
+    with: "lock('{report}').run(({ handle }) => handle.put('{report}/state', 'written'), { timeoutMs: 5000 })",
+    upgradeStep: '`locks.withLock` is gone',
+  },
+  { ...runner, replace: 'runner.run(', with: 'store.mapReduce(' },
+  { ...runner, replace: 'runner.running()', with: 'store.status().jobs' },
+  { ...runner, replace: 'await runner.', with: 'await store.' },
+  {
+    file: 'src/testing/history-checker.ts',
+    replace:
+      'const result = checkHistory(history.operations)\n * if (!result.ok) console.error(result.key, result.message)',
+    with: 'assertLinearizable(history.operations)',
+    upgradeStep: 'Call `assertLinearizable`',
+  },
+  {
+    file: 'src/testing/kv-suite/kv-suite.ts',
+    replace: '@example',
+    with: '',
+    upgradeStep: '`kvSuite` and its types are gone. Remove the call',
+  },
+]

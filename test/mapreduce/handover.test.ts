@@ -12,21 +12,13 @@ import { InvalidArgumentError, UnavailableError } from '../../src/base/errors.js
 import { systemRuntime } from '../../src/base/runtime.js'
 import { checkJob } from '../../src/mapreduce/api/job-options.js'
 import { defaultJobTiming } from '../../src/mapreduce/api/timing.js'
-import {
-  fromFiles,
-  fromItems,
-  fromKv,
-  type JobOptions,
-  type JobRunnerOptions,
-  toArray,
-  toFolder,
-  toKv,
-} from '../../src/mapreduce/index.js'
+import { fromFiles, fromItems, fromKv, type JobOptions, toArray, toFolder, toKv } from '../../src/mapreduce/index.js'
 import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
 import { readManifest } from '../../src/mapreduce/output/manifest.js'
 import { canReach } from '../../src/mapreduce/record/job-reach.js'
 import { JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
 import { specOf } from '../../src/mapreduce/record/job-spec.js'
+import type { JobRunnerOptions } from '../../src/mapreduce/runner-options.js'
 import { failureOf, until } from '../support/conditions.js'
 import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 

@@ -25,16 +25,14 @@ const notOptions = [
   // Results.
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
-  'ArchiveStatus BackupProgress BackupSummary ConditionFailedError CorruptFile NoticeFields ShutdownResult',
+  'ArchiveStatus BackupProgress BackupSummary ConditionFailedError NoticeFields ShutdownResult',
   'Job LocalStatus QuorateError ScheduleInfo TimelineReport',
   // Interfaces that an adapter implements, and the arguments that it receives.
-  'DatabaseBatch',
-  'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
-  'DatabaseSnapshot Transport TransportFixture TransportSettings',
+  'Identity KV Transport TransportFixture TransportSettings',
   // Members that exist only for the compiler, and the parts of a key.
   'ArrayOutput MemberId NodeId Key',
-  // These are accepted only through `PartialOptions`.
-  'CoordinatorTiming EngineTuning JobTiming',
+  // This is accepted only through `PartialOptions`.
+  'EngineTuning',
 ].flatMap((line) => line.split(' '))
 
 const path = `${root}application.ts`

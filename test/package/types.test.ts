@@ -18,7 +18,7 @@ const entries = Object.entries(manifest.exports)
 const sharedBy = (name: string) => (name.startsWith('./transport/') ? '.' : name === './testing' ? './mapreduce' : '')
 
 /** These types are private to the files that declare them. `Facade` is a base class, whose public name is `Quorate`. */
-const unexported = ['DatabaseName', 'Facade', 'StepKind']
+const unexported = ['DatabaseName', 'Facade']
 
 /** Returns the names of the types that a module's exports mention, but that neither it nor `shared` exports. */
 function missingTypes(program: ts.Program, path: string, shared?: string): string[] {

@@ -15,7 +15,7 @@ import { forgetWarnings } from '../../src/base/warn-once.js'
 import { InvalidArgumentError, JobFailedError, type Lease } from '../../src/index.js'
 import { failureOf, useFixture } from '../base/options/fixture.js'
 import { sized } from '../support/thorough.js'
-import { jobTrials, openSharedWorker } from './support/job-trials.js'
+import { jobTrials } from './support/job-trials.js'
 import { nodeTrials } from './support/node-trials.js'
 import { choicesOf, type Row, rangeOf, readSections } from './support/pages.js'
 import { storeTrials } from './support/store-trials.js'
@@ -85,8 +85,6 @@ function isRefusal(error: Error | undefined): boolean {
 }
 
 describe('the options of the reference', () => {
-  let worker: AsyncDisposable
-  after(() => worker[Symbol.asyncDispose]())
   // With one shard, one fence suits all keys.
   const fixture = useFixture({
     shards: 1,
@@ -96,7 +94,6 @@ describe('the options of the reference', () => {
   })
   let lease: Lease
   before(async () => {
-    worker = await openSharedWorker(fixture())
     lease = await fixture().kv.lease({ ttlMs: 60 * minuteMs })
   })
 

@@ -5,10 +5,10 @@
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { maxResultBytes } from '../../src/protocol/entries/transaction.js'
-import { type KvFixture, kvSuite } from '../../src/testing/kv-suite/kv-suite.js'
 import { ModelKV, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { type KvFixture, kvSuite } from '../support/kv-suite/kv-suite.js'
 
 const maxKeyBytes = 300
 const maxValueBytes = 20_000

@@ -4,7 +4,8 @@ import { expect } from 'chai'
 import { createLocks } from '../../src/lock/index.js'
 import { defaultLimits } from '../../src/protocol/limits.js'
 import { Queue } from '../../src/queue/index.js'
-import { kvSuite, type MemoryOptions, type ModelKV, openMemory } from '../../src/testing/index.js'
+import { type MemoryOptions, type ModelKV, openMemory } from '../../src/testing/index.js'
+import { kvSuite } from '../support/kv-suite/kv-suite.js'
 
 const codeOf = (promise: Promise<unknown>) =>
   promise.then(

@@ -1,6 +1,6 @@
 /** Compares totals with a count from scratch under random operations of every kind, in controlled time. */
 import { expect } from 'chai'
-import { SeededRandom } from '../../src/testing/index.js'
+import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { seedRange } from '../support/seed.js'
 import { sized } from '../support/thorough.js'
 import { countOf, failureOf, groupsOf, kinds, type Order, type Process, type Site, spendingOf } from './support.js'

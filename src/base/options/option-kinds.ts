@@ -17,6 +17,7 @@ export interface Kind {
   /** The options nested inside this one. */
   readonly nestedShape?: Shape
   readonly isRequired?: true
+  readonly isInternal?: true
   /** If set, an option that is present but undefined is refused with this advice. */
   readonly ifUndefined?: string
 }
@@ -108,10 +109,6 @@ export const httpServer: Kind = {
   expected: 'an HTTP server of Node.js, such as the result of `app.listen()` in Express, or `app.server` in Fastify',
   accepts: (value) => hasMethods(value, 'getConnections', 'setTimeout'),
 }
-export const messenger: Kind = {
-  expected: 'a messenger, with `request` and `handle` methods',
-  accepts: (value) => hasMethods(value, 'request', 'handle'),
-}
 export const store: Kind = {
   expected: 'a key-value store, such as `node.kv`',
   accepts: (value) => hasMethods(value, 'get', 'put', 'scan'),
@@ -150,6 +147,11 @@ export function booleanOr({ nestedShape }: Kind): Kind {
 
 export function required(kind: Kind): Kind {
   return { ...kind, isRequired: true }
+}
+
+/** An option for the project's own simulators and tests. The reference and the lists in messages leave it out. */
+export function internal(kind: Kind): Kind {
+  return { ...kind, isInternal: true }
 }
 
 /**

@@ -154,7 +154,7 @@ function isInheritedFromClass(options: object, name: string): boolean {
 }
 
 function unknownOptionError(shape: Shape, name: string, where: string): InvalidArgumentError {
-  const names = Object.keys(shape)
+  const names = Object.keys(shape).filter((each) => !shape[each]!.isInternal)
   const likely = likelyName(name, names) ?? nestedPathOf(shape, name)
   const known =
     names.length > maxListedOptions

@@ -26,6 +26,7 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
   readonly #result: Promise<JobResult<Output>>
   readonly #cancel: (reason: unknown) => void
 
+  /** @internal */
   constructor(options: {
     jobId: string
     events: JobEvents

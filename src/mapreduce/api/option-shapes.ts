@@ -1,4 +1,4 @@
-/** The options of jobs and their runner, and the fields of inputs, outputs and definitions. */
+/** The options of jobs, and the fields of inputs, outputs and definitions. */
 import {
   anything,
   boolean,
@@ -8,15 +8,12 @@ import {
   iterable,
   keyBound,
   list,
-  messenger,
   nested,
   number,
   record,
   required,
-  runtime,
   shape,
   signal,
-  store,
   string,
   stringOrStrings,
   strings,
@@ -25,15 +22,6 @@ import { deletedRange, range, viewRange } from '../../kv/option-shapes.js'
 import { s3 } from '../../objects/option-shapes.js'
 
 const jobStorage = nested(shape({ ...s3, allow: defined(strings) }))
-const jobTiming = shape({
-  heartbeatMs: number,
-  nodeTimeoutMs: number,
-  noWorkersTimeoutMs: number,
-  backupAfterMs: number,
-  coordinatorTimeoutMs: number,
-  record: nested(shape({ claimMs: required(number), keepMs: required(number) })),
-  claim: nested(shape({ renewMs: required(number), expiryMs: required(number) })),
-})
 
 /** The options of a node that concern its tasks. */
 export const tasks = shape({
@@ -86,23 +74,6 @@ export const jobShapes = {
   toFolder: shape({ overwrite: boolean, format: string }),
   toKv: shape({ prefix: required(bytes), overwrite: boolean, allowEmpty: boolean }),
   toArray: shape({ maxBytes: number }),
-  jobRunner: shape({
-    messenger: required(messenger),
-    kv: required(store),
-    nodeId: required(string),
-    peers: required(callback),
-    placement: record,
-    jobs: record,
-    temporaryFolder: required(string),
-    prepareFolder: callback,
-    runtime,
-    workers: number,
-    taskHeapBytes: number,
-    taskMemoryBytes: number,
-    jobStorage,
-    outputMemoryBytes: number,
-    timing: nested(jobTiming),
-  }),
 }
 
 const names = stringOrStrings

@@ -42,7 +42,7 @@ export interface RunnerContext extends StoreContext {
   readonly messenger: JobMessenger
   readonly placement: Placement | undefined
   readonly peers: () => readonly PeerAddress[]
-  readonly timing: Required<JobTiming>
+  readonly timing: JobTiming
   /** The URL of each job's module, by job name. It includes the built-in jobs. */
   readonly jobs: Readonly<Record<string, URL>>
   /** Whether the application has registered jobs, and this node runs their tasks. */

@@ -15,7 +15,7 @@ export interface CoordinatorTiming {
    * How many milliseconds a task runs before a speculative attempt may start on a second node, unless the job sets its
    * own `backupAfterMs`. 0 disables speculative attempts. Default: 10,000.
    */
-  readonly backupAfterMs?: number
+  readonly backupAfterMs: number
 }
 
 /** The times to live of a job's record in the store, and of the coordinator's ownership of the job. */
@@ -42,7 +42,7 @@ export interface JobTiming extends CoordinatorTiming {
   /** How long a worker node keeps a job without a message from its coordinator, in milliseconds. Default: 15,000. */
   readonly coordinatorTimeoutMs: number
   /** The times to live of the coordinator's ownership of a job, and of the job's record in the store. */
-  readonly record?: RecordTiming
+  readonly record: RecordTiming
   /** The timing of the output lock, which marks an unfinished output in the store as belonging to a running job. */
   readonly claim: ClaimTiming
 }
@@ -51,7 +51,7 @@ export interface JobTiming extends CoordinatorTiming {
  * The default timing: a heartbeat every 500 ms. A worker node counts as lost after 3 s and a coordinator after 15 s. A
  * job fails after 30 s without a usable node.
  */
-export const defaultJobTiming: Required<JobTiming> = {
+export const defaultJobTiming: JobTiming = {
   heartbeatMs: 500,
   nodeTimeoutMs: 3000,
   noWorkersTimeoutMs: 30_000,

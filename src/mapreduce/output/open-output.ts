@@ -44,6 +44,7 @@ export class OutputReader<Value = unknown> {
   readonly #prefix: KeyLike
   #committed: Committed
 
+  /** @internal */
   constructor(kv: KV, prefix: KeyLike, committed: Committed) {
     checkSurplus('new OutputReader', 3, arguments)
     this.#kv = kv

@@ -8,7 +8,6 @@ import { isOfKind, type Kind, type Shape } from '../../../src/base/options/optio
 import * as quorate from '../../../src/index.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { createFence } from '../../../src/lock/index.js'
-import { JobRunner } from '../../../src/mapreduce/index.js'
 import { enableTracing } from '../../../src/opentelemetry/index.js'
 import { cronCoordinator } from '../../../src/plugins/cron.js'
 import { KeyvStore } from '../../../src/plugins/keyv.js'
@@ -318,15 +317,6 @@ export const calls: readonly Call[] = [
   plain('openOutput', quorate.openOutput, table.openOutput, withKv('counts/', {})),
   method('output.get', (f) => f.output, table.openOutput, ['b', {}]),
   method('output.scan', (f) => f.output, table.output, [{}]),
-  plain('new JobRunner', JobRunner, table.jobRunner, (f) => [
-    {
-      kv: f.kv,
-      nodeId: 'a',
-      peers: () => [],
-      temporaryFolder: join(f.root, 'temporary'),
-      messenger: { address: 'a', request: nothing, handle: nothing },
-    },
-  ]),
 
   plain('new Queue', Queue, table.queue, withKv('name', {})),
   method('queue.add', queue, table.addJob, [{ to: 'ada' }, {}]),

@@ -15,7 +15,6 @@ import {
   type ReadOptions,
   type Store,
 } from '../../../src/index.js'
-import { type CoordinatorTiming, defaultJobTiming, type JobTiming } from '../../../src/mapreduce/index.js'
 import { openWithin } from '../../../src/node/lifecycle.js'
 import { Queue } from '../../../src/queue/index.js'
 import { ModelKV, SimulatedRuntime } from '../../../src/testing/index.js'
@@ -170,12 +169,6 @@ describe('an option that a call accepts', () => {
     await runtime.settle(queue.add(2))
     await wait(20_000)
     expect(runs).to.deep.equal([1, 1])
-  })
-
-  it('`timing` may be written with only the members of the first release', () => {
-    const coordinator: CoordinatorTiming = { heartbeatMs: 1, nodeTimeoutMs: 1, noWorkersTimeoutMs: 1 }
-    const timing: JobTiming = { ...coordinator, coordinatorTimeoutMs: 1, claim: defaultJobTiming.claim }
-    expect({ ...defaultJobTiming, ...timing }.record.keepMs).to.be.above(0)
   })
 })
 

@@ -9,16 +9,18 @@ import ts from 'typescript'
 import { packageFileUrl } from '../../../src/base/package-files.js'
 import { fromItems, openLocal, toArray } from '../../../src/index.js'
 import { createFence } from '../../../src/lock/index.js'
+import { JobHandle } from '../../../src/mapreduce/api/job-handle.js'
 import { cronCoordinator } from '../../../src/plugins/cron.js'
-import { openMemory } from '../../../src/testing/index.js'
+import { openMemory, SimulatedRuntime } from '../../../src/testing/index.js'
+import { tcp } from '../../../src/transport/tcp.js'
 import { createProgram } from '../../support/compiler.js'
 import { calls, isLevelCall, runWith } from './calls.js'
 import { type Fixture, failureOf, useFixture } from './fixture.js'
 
 const exemptions = {
   'the application implements it, or only the package calls it':
-    /^(Runtime|Database\w*|Logger|Transport|ValueCodec|MessengerFace|Placement|StatusSource|\w+Options|TransportFixture|ModelLease|Job|(Streaming)?JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new (Node|TcpCounters)$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
-  'it is an error, or inspects one': /^new \w+Error$|^(messageOf|isError|storageFailure)$/,
+    /^(Runtime|Logger|Transport|ValueCodec|StatusSource|\w+Options|TransportFixture|Job|(Streaming)?JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new Node$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
+  'it is an error': /^new \w+Error$/,
   "it is EventEmitter's": /^(Locks|Quorate)\.(on|once|off)$/,
   'it only reads a clock or a random number': /^MemoryStore\.now$|^SeededRandom\.(uint32|next)$/,
   'it is an adapter, which another package calls': /^(KeyvStore|QuorateLevel|RunCoordinator)\./,
@@ -54,6 +56,7 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
   await using worker = f.queue.work((_job, given) => scope.resolve(given))
   await f.queue.add('job')
   await using memory = await openMemory()
+  const simulation = new SimulatedRuntime({ seed: 1 })
   const all = (sample: object, ...types: string[]) => Object.fromEntries(types.map((type) => [type, sample]))
   return {
     ...all(f.kv, 'KV', 'Store', 'ViewFactory'),
@@ -83,6 +86,11 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
     QueueWorker: worker,
     JobScope: await scope.promise,
     MemoryStore: memory,
+    JobHandle: JobHandle.prototype,
+    OutputReader: f.output,
+    TcpTransport: tcp(),
+    SeededRandom: simulation.stream('stream'),
+    SimulatedProcess: simulation.process('process'),
   }
 }
 

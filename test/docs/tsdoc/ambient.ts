@@ -8,12 +8,10 @@
 import { createWriteStream, mkdirSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { type LocalStore, type Node, openLocal, openNode, type Transaction, toKv } from 'quorate'
-import { fromItems, JobRunner, openOutput } from 'quorate/mapreduce'
+import { fromItems, openOutput } from 'quorate/mapreduce'
 import { Queue } from 'quorate/queue'
 import { History, recordHistory, SimulatedRuntime } from 'quorate/testing'
 import { MemoryNetwork } from 'quorate/transport/memory'
-import { systemRuntime } from '../../../src/base/runtime.js'
-import { Messenger } from '../../../src/transport/rpc/messenger.js'
 
 export interface User {
   name: string
@@ -35,8 +33,6 @@ const factories = {
     (ambient.needsLocalStore ? ambient.openStore('.store') : ambient.openNode()) as Promise<
       Node & Pick<LocalStore, 'backup' | 'restore'>
     >,
-  /** The name of that member in the examples of 0.4.0, which test/compatibility runs. */
-  node: (ambient: Ambient): Promise<Node> => ambient.openNode(),
   /** A store with the keys `greeting`, `users/ada`, `users/bob`, `carts/ada/book` and `accounts/ada`. */
   async kv(ambient: Ambient) {
     const { kv } = await ambient.openStore('.kv')
@@ -69,16 +65,6 @@ const factories = {
     const output = toKv({ prefix: 'counts/' })
     await store.mapReduce({ job: 'word-count', input: fromItems([text]), output, engine: 'inline' }).result()
     return openOutput<number>(store.kv, 'counts/')
-  },
-  async runner(ambient: Ambient) {
-    const { kv } = await ambient.openStore('.kv')
-    const transport = new MemoryNetwork().transport('a')
-    const messenger = ambient.own(
-      new Messenger({ transport, runtime: systemRuntime, clusterId: new Uint8Array(8), nodeId: 'a' }),
-    )
-    await messenger.open()
-    const peers = () => [{ id: 'a', address: messenger.address }]
-    return ambient.own(new JobRunner({ kv, messenger, nodeId: 'a', peers, temporaryFolder: resolve('.'), workers: 1 }))
   },
   network: async () => new MemoryNetwork(),
   runtime: async () => new SimulatedRuntime({ seed: 1 }),

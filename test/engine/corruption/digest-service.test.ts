@@ -12,7 +12,7 @@ import {
 } from '../../../src/engine/corruption/digest-messages.js'
 import { backgroundBytesPerSecond, jobIdleMs } from '../../../src/engine/corruption/digest-service.js'
 import { type MemberOptions, type Node, openNode } from '../../../src/index.js'
-import { JobRunner } from '../../../src/mapreduce/index.js'
+import { JobRunner } from '../../../src/mapreduce/runner.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { failureOf } from '../../support/conditions.js'

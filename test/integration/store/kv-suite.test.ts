@@ -6,9 +6,9 @@
 import type { Node } from '../../../src/index.js'
 import { maxResultBytes } from '../../../src/protocol/entries/transaction.js'
 import { defaultLimits } from '../../../src/protocol/limits.js'
-import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster } from '../../support/cluster.js'
+import { kvSuite } from '../../support/kv-suite/kv-suite.js'
 import { thorough } from '../../support/thorough.js'
 
 const titlesOverTcp = new Set<string>()

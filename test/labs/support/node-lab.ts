@@ -15,7 +15,7 @@ import { Writer } from '../../../src/base/codec.js'
 import { Host } from '../../../src/engine/host.js'
 import type { Replica } from '../../../src/engine/replica.js'
 import { encodeState } from '../../../src/engine/storage/log/log-records.js'
-import { JobRunner } from '../../../src/mapreduce/index.js'
+import { JobRunner } from '../../../src/mapreduce/runner.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
 /** The group that a lab observes. */

@@ -10,7 +10,6 @@ import {
   JobCancelledError,
   JobFailedError,
   OutputExistsError,
-  OutputReader,
   openOutput,
   toArray,
   toFolder,
@@ -19,6 +18,7 @@ import {
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
 import { manifestKey, manifestMessage, readManifest, writeManifestIf } from '../../../src/mapreduce/output/manifest.js'
+import { OutputReader } from '../../../src/mapreduce/output/open-output.js'
 import type { ModelKV } from '../../../src/testing/model-kv.js'
 import { until } from '../../support/conditions.js'
 import { type RunnerCluster, readParts, watch } from '../support/cluster.js'

@@ -3,7 +3,8 @@
  * channel.
  */
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { fromItems, JobRunner, toFolder } from '../../../src/mapreduce/index.js'
+import { fromItems, toFolder } from '../../../src/mapreduce/index.js'
+import { JobRunner } from '../../../src/mapreduce/runner.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'

@@ -7,8 +7,8 @@ import { expect } from 'chai'
 import { fromKv, type LocalStore, openLocal, toArray } from '../../../src/index.js'
 import { createLocks } from '../../../src/lock/index.js'
 import { defaultLimits } from '../../../src/protocol/limits.js'
-import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { kvSuite } from '../../support/kv-suite/kv-suite.js'
 import { thorough } from '../../support/thorough.js'
 
 for (const shards of [1, 64]) {

@@ -25,9 +25,10 @@ import {
   UnavailableError,
 } from 'quorate'
 import { MemoryNetwork } from 'quorate/transport/memory'
-import { TcpCounters, TcpTransport, tcp } from 'quorate/transport/tcp'
+import { tcp } from 'quorate/transport/tcp'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
+import { TcpCounters } from '../../../src/transport/tcp/connection.js'
 import { httpOf, metricOf } from '../../status/support/views.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
@@ -69,6 +70,7 @@ function recordingLogger() {
 }
 
 describe('the choice of a thread', () => {
+  const TcpTransport = tcp().constructor as new (options: object) => Transport
   const patched = () => {
     const transport = tcp({ listen })
     return Object.assign(transport, { send: transport.send.bind(transport) })
@@ -89,7 +91,7 @@ describe('the choice of a thread', () => {
 
   it('keeps a node in the calling thread if the prototype of tcp() is patched', async () => {
     const { send } = TcpTransport.prototype
-    TcpTransport.prototype.send = function (to, frame) {
+    TcpTransport.prototype.send = function (to: string, frame: Uint8Array) {
       send.call(this, to, frame)
     }
     await withNode({}, (node) => void expect(node.status().thread).to.equal(false)).finally(() => {

@@ -2,22 +2,11 @@
 import { writeFile } from 'node:fs/promises'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
-import { systemRuntime } from '../../../src/base/runtime.js'
 import { openLocal } from '../../../src/index.js'
 import { checkJob } from '../../../src/mapreduce/api/job-options.js'
-import {
-  fromFiles,
-  fromJob,
-  fromKv,
-  JobRunner,
-  parseNumber,
-  toArray,
-  toFolder,
-  toKv,
-} from '../../../src/mapreduce/index.js'
+import { fromFiles, fromJob, fromKv, parseNumber, toArray, toFolder, toKv } from '../../../src/mapreduce/index.js'
 import { startRequest } from '../../../src/mapreduce/protocol/record-messages.js'
 import { specOf } from '../../../src/mapreduce/record/job-spec.js'
-import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import type { Fixture } from '../../base/options/fixture.js'
 import { listed } from './store-trials.js'
 import { each, minuteMs, newName, newPath, type Options, type Trial, type Trials } from './trial.js'
@@ -66,34 +55,6 @@ function defining(define: string, required: Options, optional: Options): Trial {
   }
 }
 
-async function openRunner(f: Fixture, address: string, { messenger: _, ...options }: Options) {
-  const { nodeId = address } = options
-  const transport = f.network.transport(address)
-  const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId: Buffer.alloc(8, 1), nodeId })
-  await messenger.open()
-  // A process for each value would be expensive, so the options of a coordinator use those of the shared worker.
-  const peers = () => [{ id: nodeId, address }, ...(options.workers ? [] : [workerPeer])]
-  const runner = new JobRunner({ messenger, kv: f.kv, nodeId, peers, temporaryFolder: newPath(f), ...options })
-  const close = () => runner.close().finally(() => messenger.close())
-  return {
-    mapReduce: (job: Options) => runner.run(job),
-    job: (id: string) => runner.job(id),
-    [Symbol.asyncDispose]: close,
-  }
-}
-
-/** Opens the runner that runs the tasks of the trials' coordinators. */
-export const openSharedWorker = (f: Fixture) => openRunner(f, workerPeer.address, { workers: 1 })
-
-async function runRunner(options: Options, f: Fixture): Promise<void> {
-  const isForWorker = /Bytes|jobs|placement|coordinator/.test(Object.keys(options.timing ?? options).join())
-  await using runner = await openRunner(f, newName(), { workers: isForWorker ? 1 : 0, ...options })
-  await runJob(runner, { detached: true, output: toKv({ prefix: `${newName()}/` }) })
-}
-
-const workerPeer = { id: 'worker', address: 'worker' }
-const record = { claimMs: minuteMs, keepMs: minuteMs }
-const claim = { renewMs: 1000, expiryMs: minuteMs }
 const stageSamples = {
   job: [wordCount.job],
   input: [wordCount.input],
@@ -200,45 +161,5 @@ export const jobTrials: Trials = {
   parseNumber: {
     samples: () => ({ decimal: ['.', ','] }),
     run: (options) => expect(parseNumber(`1${options.decimal}200`, options)).to.equal(1.2),
-  },
-  'new JobRunner': {
-    samples: (f) => ({
-      ...each('taskHeapBytes taskMemoryBytes outputMemoryBytes', 2 ** 26),
-      messenger: ['a new one'],
-      kv: [f.kv],
-      nodeId: ['runner'],
-      peers: [() => [workerPeer]],
-      temporaryFolder: [newPath(f)],
-      placement: [
-        {
-          shards: 1,
-          isScattered: () => true,
-          holdersOf: () => ['a'],
-          scan: (_: number, range: Options) => f.kv.scan(range),
-        },
-      ],
-      jobs: [ownJobs],
-      prepareFolder: [async () => {}],
-      timing: [{}],
-    }),
-    run: runRunner,
-  },
-  'Options in timing': {
-    samples: () => ({
-      ...each('nodeTimeoutMs noWorkersTimeoutMs backupAfterMs coordinatorTimeoutMs', minuteMs),
-      heartbeatMs: [100],
-      record: [record],
-      claim: [claim],
-    }),
-    effects: { noWorkersTimeoutMs: /NO_WORKERS/ },
-    run: (timing, f) => runRunner({ timing }, f),
-  },
-  'Options in timing.record': {
-    samples: () => each('claimMs keepMs', minuteMs),
-    run: (options, f) => runRunner({ timing: { record: { ...record, ...options } } }, f),
-  },
-  'Options in timing.claim': {
-    samples: () => ({ renewMs: [1000], expiryMs: [minuteMs] }),
-    run: (options, f) => runRunner({ timing: { claim: { ...claim, ...options } } }, f),
   },
 }

@@ -8,7 +8,6 @@ import { createWriteStream } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect } from 'chai'
-import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import {
   checkLocal,
   fromFiles,
@@ -138,7 +137,6 @@ const openSamples = (f: Fixture) => ({
   ...each('workers shards', 1),
   transport: [f.network.transport(newName())],
   logger: [{ info: nothing, warn: nothing, error: nothing }],
-  openDatabase: [openLevel],
   bootstrap: [true],
   diskReserve: [true, false, {}],
   longDowntime: ['count', 'ignore'],

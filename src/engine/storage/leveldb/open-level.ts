@@ -3,7 +3,7 @@
  * to QuorateErrors that name the directory.
  */
 import { readdir } from 'node:fs/promises'
-import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { CorruptionError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { spaceOf } from '../../../base/file-system-space.js'
 import { availableResources } from '../../../base/resources.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
@@ -158,7 +158,7 @@ function toWriteError(location: string, cause: unknown): unknown {
  * such as a closed database. Other errors are returned unchanged.
  */
 export function toReadError(location: string, cause: unknown): unknown {
-  if (!isError(cause)) return cause
+  if (!Error.isError(cause)) return cause
   if ((cause as { code?: unknown }).code !== 'LEVEL_CORRUPTION' && !unreadableTable.test(cause.message)) return cause
   return new CorruptFileError(`${location} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
 }

@@ -1,6 +1,6 @@
 /** The KV suite's tests of `getOrPut`, `increment`, `update`, `count` and key-only scans. */
 import assert from 'node:assert/strict'
-import { ConditionFailedError } from '../../base/errors.js'
+import { ConditionFailedError } from '../../../src/base/errors.js'
 import {
   assertConditionFailed,
   assertEntry,

@@ -1,16 +1,13 @@
 /**
  * The conformance suite for the KV interface (`src/kv/kv.ts`), which tests everything that locks, MapReduce and
- * applications rely on. It needs only a test runner's `describe` and `it`, so it works with mocha, jest, vitest and
- * node:test.
+ * applications rely on.
  *
  * 1. Every test keeps its keys under a unique prefix, so that one store can serve all tests.
  * 2. No test sleeps for a fixed time.
  * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
 
-import { checkOptions, checkSurplus } from '../../base/options/options.js'
-import type { ScanOptions } from '../../kv/kv.js'
-import { testingShapes } from '../option-shapes.js'
+import type { ScanOptions } from '../../../src/kv/kv.js'
 import { declareCalls } from './calls.js'
 import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
 import { declareConveniences } from './conveniences.js'
@@ -38,23 +35,8 @@ export interface KvSuiteOptions {
 
 let testCount = 0
 
-/**
- * Registers the conformance tests for an implementation of the KV interface.
- *
- * @example
- * kvSuite({
- *   describe,
- *   it,
- *   name: 'my store',
- *   manifest: { manyClients: false, cut: false },
- *   create: () => ({ kv: new ModelKV({ runtime }), maxKeyBytes: 4096, maxValueBytes: 1 << 20 }),
- * })
- */
-export function kvSuite(options: KvSuiteOptions): void {
-  checkSurplus('kvSuite', 1, arguments)
-  checkOptions(testingShapes.kvSuite, options)
-  const { describe, it, name, manifest, create } = options
-
+/** Registers the conformance tests for an implementation of the KV interface. */
+export function kvSuite({ describe, it, name, manifest, create }: KvSuiteOptions): void {
   const test = (title: string, body: (context: TestContext) => Promise<void>) => {
     it(title, async () => {
       const fixture = await create()

@@ -1,10 +1,15 @@
 /** The KV suite's tests of argument validation, abort signals, timeouts and concurrent clients. */
 import assert from 'node:assert/strict'
-import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
-import type { KV } from '../../kv/kv.js'
-import { History, recordHistory } from '../history.js'
-import { assertLinearizable } from '../history-checker.js'
-import { SeededRandom } from '../seeded-random.js'
+import {
+  ConditionFailedError,
+  InvalidArgumentError,
+  OutcomeUnknownError,
+  UnavailableError,
+} from '../../../src/base/errors.js'
+import type { KV } from '../../../src/kv/kv.js'
+import { History, recordHistory } from '../../../src/testing/history.js'
+import { assertLinearizable } from '../../../src/testing/history-checker.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import {
   assertEntry,
   assertInvalid,

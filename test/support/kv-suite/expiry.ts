@@ -3,8 +3,8 @@
  * expired.
  */
 import assert from 'node:assert/strict'
-import { InvalidArgumentError, LeaseLostError } from '../../base/errors.js'
-import type { KV, WatchEvent } from '../../kv/kv.js'
+import { InvalidArgumentError, LeaseLostError } from '../../../src/base/errors.js'
+import type { KV, WatchEvent } from '../../../src/kv/kv.js'
 import {
   assertConditionFailed,
   assertEntry,

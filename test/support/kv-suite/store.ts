@@ -1,8 +1,8 @@
 /** The KV suite's tests of the methods that Store adds to KV: `view`, `updateMany`, `touch` and `clear`. */
 
 import assert from 'node:assert/strict'
-import type { UpdateOptions } from '../../kv/kv.js'
-import type { Store } from '../../view/store.js'
+import type { UpdateOptions } from '../../../src/kv/kv.js'
+import type { Store } from '../../../src/view/store.js'
 import {
   assertEntry,
   assertInvalid,

@@ -3,8 +3,8 @@
  * keys.
  */
 import assert from 'node:assert/strict'
-import { ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
-import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
+import { ConditionFailedError, InvalidArgumentError } from '../../../src/base/errors.js'
+import type { KeyValue, KV, ScanOptions } from '../../../src/kv/kv.js'
 
 /** What the suite needs from an implementation. */
 export interface KvFixture {

@@ -1,8 +1,8 @@
 /** The KV suite's tests of watches: ordering, exactly-once delivery, resuming, bookmarks and compaction. */
 import assert from 'node:assert/strict'
-import { CompactedError, ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
-import type { KV, Watch, WatchDelete, WatchEvent, WatchPut } from '../../kv/kv.js'
-import { SeededRandom } from '../seeded-random.js'
+import { CompactedError, ConditionFailedError, InvalidArgumentError } from '../../../src/base/errors.js'
+import type { KV, Watch, WatchDelete, WatchEvent, WatchPut } from '../../../src/kv/kv.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { bytes, failure, hex, type KvManifest, type Registrar, type TestContext, text } from './context.js'
 
 /** Returns the next `count` write events, skipping bookmarks. The watch stays open. */

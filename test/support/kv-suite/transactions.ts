@@ -1,7 +1,15 @@
 /** The KV suite's tests of transactions, batches and fences, which act atomically on several keys of one shard. */
 import assert from 'node:assert/strict'
-import { ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
-import type { BatchOperation, Compare, DeleteResult, KeyValue, KV, TxnOperation, WriteResult } from '../../kv/kv.js'
+import { ConditionFailedError, InvalidArgumentError } from '../../../src/base/errors.js'
+import type {
+  BatchOperation,
+  Compare,
+  DeleteResult,
+  KeyValue,
+  KV,
+  TxnOperation,
+  WriteResult,
+} from '../../../src/kv/kv.js'
 import { assertEntry, assertInvalid, bytes, failure, hex, type KvManifest, type Registrar, text } from './context.js'
 
 /** A key's value as a string, or undefined if the key is absent. */
