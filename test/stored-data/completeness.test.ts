@@ -23,8 +23,10 @@ describe('the fixtures of the releases', () => {
           ...Object.keys(fields).map((field) => `${part}.${field}`),
         ])
         expect(parts, release).to.include.members(earlier)
-        earlier = parts
+        // Only 0.4.0 has undo logs.
+        earlier = parts.filter((part) => part !== 'outputs.undoableId')
       }
       expect(earlier).to.include.members(['indexes', 'schemas', 'queues', 'jobs', 'plugins', 'restored.points'])
+      expect(earlier).to.include.members(['groups', 'schedules', 'totals', 'timelines', 'savedAtMs'])
     })
 })

@@ -4,26 +4,39 @@
  */
 import { join } from 'node:path'
 import { expect } from 'chai'
+import type { FixtureContent } from '../../scripts/fixtures/basic.js'
 import { protocol } from '../../src/base/protocol.js'
 import { type Node, openNode, recoverFromQuorumLoss } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { checkContent, unpackRelease } from '../support/release-directories.js'
+import {
+  checkContent,
+  clockOf,
+  type ReleasedCommit,
+  type ReleaseFixture,
+  unpackRelease,
+} from '../support/release-directories.js'
 import { allReleases, releaseCommits } from '../support/released-build.js'
 
-/** Calls `run` with a function that opens members in a directory, and closes them afterwards. */
-function withMembers(run: (directory: string, open: (id: string) => Promise<Node>) => Promise<void>): Promise<void> {
+/** Unpacks a cluster, calls `run` with a function that opens its members, and closes them afterwards. */
+function withMembers(
+  name: ReleaseFixture,
+  commit: ReleasedCommit,
+  run: (content: FixtureContent, open: (id: string) => Promise<Node>, directory: string) => Promise<void>,
+): Promise<void> {
   return withTempDirectory(async (directory) => {
+    const content = await unpackRelease(name, directory, commit)
+    const options = { thread: false, requestTimeoutMs: 60_000, ...clockOf(content) }
     const network = new MemoryNetwork()
     const opened: Promise<Node>[] = []
     const open = (id: string) => {
       const transport = network.transport(id)
-      opened.push(openNode({ location: join(directory, id), transport, thread: false, requestTimeoutMs: 60_000 }))
+      opened.push(openNode({ location: join(directory, id), transport, ...options }))
       return opened.at(-1)!
     }
     try {
-      await run(directory, open)
+      await run(content, open, directory)
     } finally {
       await Promise.allSettled(opened.map(async (node) => (await node).close()))
     }
@@ -43,16 +56,14 @@ for (const release of allReleases)
     const commit = releaseCommits[release]
 
     it('starts with all three members, and reaches the latest protocol version', () =>
-      withMembers(async (directory, open) => {
-        const content = await unpackRelease('cluster-closed', directory, commit)
+      withMembers('cluster-closed', commit, async (content, open) => {
         const [a] = await Promise.all(['a', 'b', 'c'].map(open))
         await checkContent(a!, content)
         await checkUpgraded(a!)
       }))
 
     it('serves reads and writes with one member missing, which can return later', () =>
-      withMembers(async (directory, open) => {
-        const content = await unpackRelease('cluster-killed', directory, commit)
+      withMembers('cluster-killed', commit, async (content, open) => {
         const [b] = await Promise.all(['b', 'c'].map(open))
         await checkContent(b!, content)
         await b!.kv.put('written without a', 'value')
@@ -62,8 +73,7 @@ for (const release of allReleases)
       }))
 
     it('is recovered from one surviving directory', () =>
-      withMembers(async (directory, open) => {
-        const { entries, deletedKeys } = await unpackRelease('cluster-closed', directory, commit)
+      withMembers('cluster-closed', commit, async ({ entries, deletedKeys }, open, directory) => {
         const { missing } = await recoverFromQuorumLoss({ location: join(directory, 'b') })
         expect(missing).to.deep.equal([])
         const node = await open('b')

@@ -5,7 +5,7 @@ import { hourMs, type Listing, listingOf } from '../../scripts/fixtures/declarat
 import type { RichContent } from '../../scripts/fixtures/read-back.js'
 import type { KV, LocalStore, Node } from '../../src/index.js'
 import { unpackDirectory } from '../support/directory-archive.js'
-import { fixturePath, richFixtures } from '../support/release-directories.js'
+import { type clockOf, fixturePath, richFixtures } from '../support/release-directories.js'
 import { allReleases, type Release, releaseCommits } from '../support/released-build.js'
 
 export interface RichFixture {
@@ -15,10 +15,11 @@ export interface RichFixture {
   unpack(directory: string): Promise<void>
 }
 
-/** A fixture that is open while its tests run. `store` and `directory` are set before the first one. */
+/** A fixture that is open while its tests run. Its own members are set before the first one. */
 export interface OpenFixture extends RichFixture {
   store: Node | LocalStore
   directory: string
+  clock: ReturnType<typeof clockOf>
 }
 
 export function allRichFixtures(): RichFixture[] {
@@ -31,11 +32,17 @@ export function allRichFixtures(): RichFixture[] {
   )
 }
 
-/** Checks every key's value, version, revision and TTL. The releases' TTLs do not run while their data is closed. */
-export async function checkListing(kv: KV, expected: Listing, { hasRevisions = true } = {}): Promise<void> {
+/** Checks every key's value, version, revision and TTL. */
+export async function checkListing(
+  kv: KV,
+  expected: Listing,
+  { hasRevisions = true, ignored = /^$/ } = {},
+): Promise<void> {
   const { entries, ttlsMs } = await listingOf(kv)
   const linesOf = (all: Listing['entries']) =>
-    Object.entries(all).map(([key, entry]) => `${key}: ${hasRevisions ? entry : entry.replace(/ \d+ /, ' ')}`)
+    Object.entries(all)
+      .filter(([key]) => !ignored.test(key))
+      .map(([key, entry]) => `${key}: ${hasRevisions ? entry : entry.replace(/ \d+ /, ' ')}`)
   expect(linesOf(entries)).to.deep.equal(linesOf(expected.entries))
   expect(Object.keys(ttlsMs)).to.deep.equal(Object.keys(expected.ttlsMs))
   for (const [key, ttlMs] of Object.entries(ttlsMs)) expect(ttlMs, key).to.be.closeTo(expected.ttlsMs[key]!, hourMs / 6)

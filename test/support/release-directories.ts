@@ -7,9 +7,11 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import type { FixtureContent } from '../../scripts/fixtures/basic.js'
-import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
+import { type Runtime, systemRuntime } from '../../src/base/runtime.js'
+import { type KV, type LocalStore, type Node, type OnUpgrade, openLocal, openNode } from '../../src/index.js'
+import { MemoryNetwork } from '../../src/transport/memory.js'
 import { unpackDirectory } from './directory-archive.js'
-import { type Build, currentBuild, type Release, releaseCommits } from './released-build.js'
+import { type Release, releaseCommits } from './released-build.js'
 
 /** The releases whose directories need a migration. */
 export const releases = [releaseCommits['0.1.0-preview'], releaseCommits['0.1.0']] as const
@@ -44,6 +46,16 @@ export async function unpackRelease(
   return contentOf(name, commit)
 }
 
+/**
+ * Returns the options that open a fixture at the time when it was saved, so that its TTLs do not depend on today's date.
+ * The releases before 0.5.0 saved no clock, and their TTLs stand still while their data is closed.
+ */
+export function clockOf({ savedAtMs }: { readonly savedAtMs?: number | undefined }): { runtime?: Runtime } {
+  if (savedAtMs === undefined) return {}
+  const offsetMs = savedAtMs - Date.now()
+  return { runtime: { ...systemRuntime, wallClockMs: () => Date.now() + offsetMs } }
+}
+
 /** Returns the data directories within an unpacked fixture. */
 export function locationsOf(name: ReleaseFixture, directory: string): string[] {
   if (name.startsWith('local')) return [directory]
@@ -56,12 +68,12 @@ export async function withStores<T>(
   directory: string,
   onUpgrade: OnUpgrade,
   run: (store: Node | LocalStore) => Promise<T>,
-  { openLocal, openNode, MemoryNetwork }: Build = currentBuild,
+  clock: ReturnType<typeof clockOf> = {},
 ): Promise<T> {
   const network = new MemoryNetwork()
   const open = async (location: string) => {
-    if (name.startsWith('local')) return openLocal({ location, onUpgrade })
-    return openNode({ location, onUpgrade, transport: network.transport(location.at(-1)!) })
+    if (name.startsWith('local')) return openLocal({ location, onUpgrade, ...clock })
+    return openNode({ location, onUpgrade, transport: network.transport(location.at(-1)!), ...clock })
   }
   const opened = await Promise.allSettled(locationsOf(name, directory).map(open))
   const stores = opened.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : []))

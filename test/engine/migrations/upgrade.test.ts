@@ -14,7 +14,15 @@ import type { OnUpgrade } from '../../../src/engine/migrations/upgrade-progress.
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { isMarkedUpToDate } from '../../../src/engine/storage/metadata/format-version.js'
 import { AreaPair } from '../../../src/engine/storage/state/area-pair.js'
-import { type KV, type Node, openLocal, openNode, RefusedError, type UpgradeProgress } from '../../../src/index.js'
+import {
+  type KV,
+  type LocalStore,
+  type Node,
+  openLocal,
+  openNode,
+  RefusedError,
+  type UpgradeProgress,
+} from '../../../src/index.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import type { KvClient } from '../../../src/shard/client/kv-client.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
@@ -23,6 +31,7 @@ import { withTempDirectory } from '../../support/directories.js'
 import { buryLatest, withLevel } from '../../support/legacy-records.js'
 import {
   checkContent,
+  clockOf,
   contentOf,
   fixturePath,
   isLockKey,
@@ -56,6 +65,7 @@ async function checkAgain(name: ReleaseFixture, directory: string, content: Fixt
     directory,
     (progress) => reports.push(progress),
     (store) => checkContent(store, content),
+    clockOf(content),
   )
   expect(reports).to.deep.equal([])
 }
@@ -74,9 +84,10 @@ async function checkShardScans(kv: KV, { entries, endingKeys }: FixtureContent):
 }
 
 /** Restores a backup into a new store, which must then hold the fixture's keys, except those attached to a lease. */
-async function checkBackup(file: string, { entries, endingKeys }: FixtureContent): Promise<void> {
+async function checkBackup(file: string, content: FixtureContent): Promise<void> {
+  const { entries, endingKeys } = content
   await withTempDirectory(async (location) => {
-    const store = await openLocal({ location, shards: 3 })
+    const store = await openLocal({ location, shards: 3, ...clockOf(content) })
     try {
       await store.restore(file)
       const found: unknown[] = []
@@ -237,7 +248,7 @@ for (const release of allReleases.slice(1)) {
     it('finishes the moves whose leftovers are in the state, and purges those', () =>
       withTempDirectory(async (directory) => {
         const content = await unpackRelease('single-killed', directory, commit)
-        await withStores('single-killed', directory, ignore, async (store) => {
+        const check = async (store: Node | LocalStore) => {
           const { cluster } = store as Node
           for (const key of Object.values(content.moves!)) {
             await until(async () => (await cluster.explain(key)).target === undefined, key, 90_000, 50)
@@ -247,7 +258,8 @@ for (const release of allReleases.slice(1)) {
           }
           await checkContent(store, content)
           await checkShardScans(store.kv, content)
-        })
+        }
+        await withStores('single-killed', directory, ignore, check, clockOf(content))
       }))
   })
 }

@@ -1,7 +1,7 @@
 /** Checks that the store of a rich fixture goes on with its own work: its upgrade, its shard moves and its archive. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { archiveKey, listingOf } from '../../../scripts/fixtures/declarations.js'
+import { accessOf, listingOf } from '../../../scripts/fixtures/declarations.js'
 import { protocol } from '../../../src/base/protocol.js'
 import { type Node, openLocal, verifyArchive } from '../../../src/index.js'
 import { nextPoint } from '../../backup/archive/support.js'
@@ -35,9 +35,9 @@ export function checkArchiving(fixture: OpenFixture): void {
   if (fixture.content.pointsAtMs === undefined) return
 
   it('goes on archiving', async () => {
-    const { store, directory, name } = fixture
+    const { store, directory, name, clock } = fixture
     const from = join(directory, 'archive')
-    const access = name === 'cluster-rich' ? { encryptionKey: archiveKey } : {}
+    const access = accessOf(name)
     await store.kv.put('archived by this build', '')
     const at = await nextPoint(store)
     const timelines = await verifyArchive(from, access)
@@ -48,7 +48,7 @@ export function checkArchiving(fixture: OpenFixture): void {
       periods.some(({ fromMs, toMs }) => fromMs <= at && at <= toMs),
     )!.timeline
     const restoreFrom = { from, at, cluster, ...access }
-    await using restored = await openLocal({ location: join(directory, 'restored'), restoreFrom })
+    await using restored = await openLocal({ location: join(directory, 'restored'), restoreFrom, ...clock })
     const { '~tick': _, ...entries } = (await listingOf(restored.kv)).entries
     expect(entries).to.include.keys('archived by this build', 'first write of the tail', 'last flushed write')
     expect((await listingOf(store.kv)).entries).to.include(entries)

@@ -5,6 +5,7 @@ import { expect } from 'chai'
 import { collect, showAll } from '../../../scripts/fixtures/declarations.js'
 import { fromItems, openOutput, toFolder, toKv } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
+import { lastRelease } from '../../support/released-build.js'
 import type { OpenFixture } from '../support.js'
 
 export function checkJobs(fixture: OpenFixture): void {
@@ -43,9 +44,9 @@ export function checkJobs(fixture: OpenFixture): void {
     expect(output).to.have.deep.property('pairs', pairs)
   })
 
-  it('resumes a detached job, which starts over in this release', async () => {
+  it('resumes a detached job, which starts over unless its release reads input as this one does', async () => {
     const { warnings } = await fixture.store.job(jobs.detachedId).result()
-    expect(warnings.join()).to.include('The job started over')
+    if (fixture.release !== lastRelease) expect(warnings.join()).to.include('The job started over')
     expect(await pairsAt('outputs/resumed/')).to.deep.equal(pairs)
   })
 

@@ -42,8 +42,8 @@ export function checkViews(fixture: OpenFixture): void {
     for (const { prefix } of [views.users(store.kv), views.provisional(store.kv)]) {
       const put = () => outcomeOf(store.kv.put(`${prefix}plain`, '', { ifVersion: 9 }))
       const isRefused = async () => (await put()) === 'INDEX_MISMATCH'
-      // A cluster guards them in the background, once it has reached the new protocol version.
-      if ('cluster' in store) await until(isRefused)
+      // The releases before 0.5.0 stored no guards, and a cluster adds them in the background.
+      if ('cluster' in store && fixture.content.savedAtMs === undefined) await until(isRefused)
       expect(await isRefused(), prefix).to.equal(true)
     }
   })
