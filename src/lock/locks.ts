@@ -65,12 +65,8 @@ const defaultCloseTimeoutMs = 2_000
  *
  * @example
  * await using locks = createLocks(store.kv)
- * const handle = await locks.acquire('{report}', { timeoutMs: 5000 })
- * try {
- *   await handle.put('{report}/state', 'written')
- * } finally {
- *   await handle.release()
- * }
+ * await using handle = await locks.acquire('{report}', { timeoutMs: 5000 })
+ * await handle.put('{report}/state', 'written')
  */
 export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
   checkSurplus('createLocks', 2, arguments)

@@ -42,7 +42,7 @@ interface Portable {
   /** Whether the transport's options and state allow a copy. */
   canCopy(): boolean
   attach(copy: TransportCopy): TransportHandle
-  isSendFixed?: true
+  isSendFixed?: boolean
 }
 
 const portables = sharedAcrossReloads('portables', new WeakMap<Transport, Portable>())
@@ -67,9 +67,8 @@ export function attachCopy(transport: Transport, copy: TransportCopy): Transport
   if (!isPortable(transport)) throw new InvalidArgumentError('the transport was modified while the node was opening')
   const portable = portables.get(transport)!
   // The property is not configurable, because libraries for mocks define a method anew instead of assigning it.
-  if (!portable.isSendFixed)
-    Object.defineProperty(transport, 'send', { get: () => Reflect.get(portable.prototype, 'send'), set: refuseSend })
-  portable.isSendFixed = true
+  const send = { get: () => Reflect.get(portable.prototype, 'send'), set: refuseSend }
+  portable.isSendFixed ||= Reflect.defineProperty(transport, 'send', send)
   return portable.attach(copy)
 }
 

@@ -10,6 +10,12 @@ const runner = { file: 'src/mapreduce/runner.ts', upgradeStep: '`runner.run` bec
 
 export const exampleExceptions: readonly ExampleException[] = [
   {
+    file: 'docs/operations/command-line.md',
+    replace: 'locks = { ttlMs: 600_000 }',
+    with: 'locks = { session: { ttlMs: 600_000 } }',
+    upgradeStep: 'Pass `session: { ttlMs }`',
+  },
+  {
     file: 'src/lock/types.ts',
     replace: "withLock('{report}', { timeoutMs: 5000 }, (handle) => handle.put('{report}/state', 'written'))",
     with: "lock('{report}').run(({ handle }) => handle.put('{report}/state', 'written'), { timeoutMs: 5000 })",

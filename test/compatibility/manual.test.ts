@@ -57,7 +57,7 @@ describe(`the manual of ${lastRelease}`, function () {
         async (exceptions) => {
           const text = amended(page, original, exceptions)
           expect(diagnostics(modulesOf([[page, codeBlocksOf(text)]]))).to.deep.equal([])
-          await runPage(page, text, releasedSetupOf(page))
+          await runPage(page, text, amended(page, releasedSetupOf(page), exceptions))
         },
       ),
     )

@@ -7,6 +7,7 @@ import { keepProcessAlive } from '../../../src/base/runtime.js'
 import {
   createLocks,
   InvalidArgumentError,
+  inspectFolder,
   type KV,
   open,
   openLocal,
@@ -141,7 +142,7 @@ describe('an option that a call accepts', () => {
     expect([...timeouts]).to.deep.equal([4321])
   })
 
-  it('`ttlMs` of `createLocks` is the TTL of its locks', async () => {
+  it('`session.ttlMs` of `createLocks` is the TTL of its locks', async () => {
     const { kv } = fixture()
     const locks = createLocks(kv, { session: { ttlMs: 600_000 } })
     const handle = await locks.acquire('{long}')
@@ -174,6 +175,24 @@ describe('an option that a call accepts', () => {
 
 describe('invalid arguments', () => {
   const fixture = useFixture()
+
+  it('include a setting in the wrong place, which is never ignored', async () => {
+    const { kv, queue } = fixture()
+    const local = (options: object) => () => openLocal({ location: 'new', ...options })
+    const cases: [() => unknown, RegExp][] = [
+      [() => createLocks(kv, { ttlMs: 1000 } as object), /`ttlMs`: did you mean `session.ttlMs`/],
+      [local({ locks: { ttlMs: 1000 } }), /`ttlMs` in `locks`: did you mean `session.ttlMs`/],
+      [local({ locks: { runtime: new SimulatedRuntime({ seed: 1 }) } }), /Unknown option `runtime` in `locks`/],
+      [local({ cacheBytes: 1000 }), /did you mean `tuning.cacheBytes`/],
+      [local({ recordCacheBytes: 1000 }), /did you mean `tuning.recordCacheBytes`/],
+      [local({ logger: false }), /Expected `logger`/],
+      [() => queue.count({ limit: 1 } as object), /Unknown option `limit`/],
+      [() => queue.failed({ limit: 1 } as object).next(), /Unknown option `limit`/],
+      // The list leaves out the internal option `openDatabase`.
+      [() => inspectFolder({ location: 'new', colour: 1 } as never), /only `location`, `onUpgrade`, `runtime`$/],
+    ]
+    for (const [call, expected] of cases) expect((await failureOf(call))?.message).to.match(expected)
+  })
 
   it('are refused before a data directory is created', async () => {
     const common = [

@@ -6,7 +6,7 @@ import { lastRelease, releaseCommits } from '../../support/released-build.js'
 
 /** The change that a reader has to make to an example of the last release. */
 export interface ExampleException {
-  /** A page, or a source file with an `@example`. */
+  /** A page, including its setup, or a source file with an `@example`. */
   readonly file: string
   readonly replace: string
   readonly with: string

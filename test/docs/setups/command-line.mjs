@@ -5,7 +5,7 @@ import { Queue, UnrecoverableError } from 'quorate/queue'
 import { tcp } from 'quorate/transport/tcp'
 
 const transport = tcp({ listen: '127.0.0.1:7001' })
-const locks = { ttlMs: 600_000 }
+const locks = { session: { ttlMs: 600_000 } }
 const store = await openNode({ id: 'a', location: './a', transport, bootstrap: true, thread: false, workers: 1, locks })
 await store.ready()
 
