@@ -151,7 +151,7 @@ export class IndexSet {
     if (!this.#apply(index, name, value, (subject) => confirmPositions(index, subject, positions)))
       this.warn(
         index,
-        `has a function with an optional second parameter, which ${takesKey(index.indexKeyOf) ? 'receives' : 'does not receive'} the key. Declare it as \`(value)\` or \`(value, key)\`, and repair the index if ${takesKey(index.indexKeyOf) ? '0.2.0' : '0.3.0'} has written it`,
+        `has a function with an optional second parameter, which ${takesKey(index.indexKeyOf) ? 'receives' : 'does not receive'} the key. Declare it as \`(value)\` or \`(value, key)\``,
       )
     return positions
   }
