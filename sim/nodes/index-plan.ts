@@ -33,15 +33,12 @@ export interface PlannedIndexCall {
 
 export interface IndexPlan {
   readonly indexCalls?: readonly PlannedIndexCall[]
-  /** The client whose node writes as 0.4.0 does: guards do not check its puts. */
-  readonly oldClient?: number
 }
 
 export interface IndexMix {
   readonly count: number
   readonly calls: readonly IndexCall[]
   readonly releases: readonly Release[]
-  readonly hasOldClient: boolean
   /** The fewer numbers there are, the more writes and builds meet a duplicate. */
   readonly numbers: number
 }
@@ -66,7 +63,6 @@ export function randomIndexCalls(shape: WorkloadShape): IndexPlan {
     count: random.pick([30, 80]),
     calls: everyIndexCall,
     releases: random.pick<readonly Release[]>([['first'], ['first', 'first', 'reformatted', 'changed']]),
-    hasOldClient: shape.clients.length > 1 && random.chance(0.5),
     numbers: random.pick([12, 1000]),
   })
 }
@@ -87,5 +83,5 @@ export function generateIndexCalls(
     timeoutMs: (electionTimeoutUs / 1000) * random.pick([1, 20, 20, 60]),
   }))
   indexCalls.sort((one, other) => one.atUs - other.atUs)
-  return { indexCalls, ...(mix.hasOldClient && { oldClient: clients.length - 1 }) }
+  return { indexCalls }
 }

@@ -4,7 +4,6 @@ import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pollUntil } from '../base/retry.js'
 import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../protocol/entries/restore-entry.js'
-import { guardProtocolVersion } from '../protocol/keys/index-guards.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, type StoreEncryption, writeBackup } from './backup.js'
@@ -67,7 +66,6 @@ export class ClusterBackups {
     let settleUntilMs: number | undefined
     const target = {
       backupId: () => (router.restore?.isDone ? undefined : router.restore?.backupId),
-      keepsGuards: () => router.protocolVersion >= guardProtocolVersion,
       shardsByGroup: async (signal: AbortSignal) => {
         // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.
         settleUntilMs ??= runtime.nowMs() + settleMs

@@ -115,7 +115,6 @@ export async function restoreLocal(
     backupId: () =>
       restoration.isOpen && (isRecorded() || !engine.readRecord('restore')) ? restoration.backupId : undefined,
     onAccepted: () => engine.writeRecord('restore', setting()),
-    keepsGuards: () => true,
     shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
     propose: async (group: number, entry: Uint8Array) => {
       if (needsSpace(entry)) checkSpace(engine.space, group)

@@ -81,8 +81,6 @@ export interface RestoreTarget {
   readonly backupId?: () => string | undefined
   /** Called when all groups have accepted the backup, before they get its keys. */
   onAccepted?(): Promise<void>
-  /** Whether the store's protocol version has index guards. If not, it sets them when it is upgraded. */
-  keepsGuards(): boolean
   /** Resolves to all shards, keyed by the group that currently owns them. */
   shardsByGroup(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
   /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreOutcome`. */
@@ -360,8 +358,7 @@ class RestoreLoader {
 
   async end(revision: number): Promise<void> {
     for (const group of [...this.#waiting.keys()]) await this.#flush(group)
-    if (this.#target.keepsGuards())
-      for (const [group, shards] of this.#shardsByGroup) await this.#loadGuards(group, shards)
+    for (const [group, shards] of this.#shardsByGroup) await this.#loadGuards(group, shards)
     const action = RestoreAction.end
     await Promise.all(
       [...this.#shardsByGroup].map(([group, shards]) => this.#propose(group, { action, revision, shards })),

@@ -31,10 +31,10 @@ import { RefusedError } from './errors.js'
 export const release: string = '0.5.0'
 
 /** The range of protocol versions that this build speaks. */
-export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 4, latest: 5 }
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 5, latest: 5 }
 
 /** The first release that speaks `protocol.oldest`. */
-export const oldestRelease = '0.4.0'
+export const oldestRelease = '0.5.0'
 
 /** The version of a map, a node or a request that states none. */
 export const firstProtocolVersion = 1

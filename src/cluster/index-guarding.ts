@@ -1,7 +1,6 @@
 /**
- * IndexGuarding guards the indexes that were created without guards (protocol/keys/index-guards.ts). The leader of the
- * meta group does so once for those from before protocol version 5, and records that in the map. Any leader does so for
- * those that a client of 0.4.0 creates later.
+ * IndexGuarding guards the indexes that 0.4.0 and earlier releases have stored without guards
+ * (protocol/keys/index-guards.ts). The leader of the meta group does so once, and records that in the map.
  *
  * Invariant: the work can be interrupted and repeated, and several nodes can do it at once.
  */
@@ -10,9 +9,7 @@ import { inBackground } from '../base/background.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { QuorateError } from '../base/errors.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
-import { guardsOf } from '../kv/guard-backend.js'
 import { metaGroup } from '../protocol/entries/command.js'
-import { guardView } from '../view/indexes/guards.js'
 import { guardStoredViews } from '../view/indexes/stored-indexes.js'
 import type { MapKeeper } from './map-keeper.js'
 import type { MemberContext } from './member-context.js'
@@ -45,8 +42,8 @@ export class IndexGuarding implements Controller {
   }
 
   #reconcile(): void {
-    const { router, host, kv } = this.#options
-    if (router.map.hasGuardedIndexes || guardsOf(kv) === undefined) return
+    const { router, host } = this.#options
+    if (router.map.hasGuardedIndexes) return
     this.#loop.wakeWithin(retryMs)
     if (!this.#isRunning && host.replica(metaGroup)?.isLeader) inBackground(this.#guard())
   }
@@ -66,11 +63,6 @@ export class IndexGuarding implements Controller {
     } finally {
       this.#isRunning = false
     }
-  }
-
-  /** If this fails, the view's next indexed put or build sets the guard. */
-  guardView(root: string): void {
-    guardView(this.#options.kv, root, { signal: this.#loop.signal }).catch(() => {})
   }
 
   close(): void {

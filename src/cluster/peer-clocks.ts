@@ -1,6 +1,6 @@
 /**
  * The requests with which members exchange their wall clocks, so that downtime counts only as far as a majority confirms
- * it (engine/service/downtime.ts). They need protocol version 5.
+ * it (engine/service/downtime.ts).
  */
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'

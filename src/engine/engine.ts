@@ -56,8 +56,6 @@ export interface EngineOptions extends Pick<NodeContext, 'nodeId' | 'runtime' | 
   readonly initialShardsOf?: (group: number) => readonly number[]
   /** Set by a node that counts downtime (service/downtime.ts). Called when a replica has caught up as the leader. */
   readonly onCaughtUp?: () => void
-  /** Returns the cluster's protocol version. */
-  readonly protocolVersion?: () => number
 }
 
 export class Engine {
@@ -214,7 +212,6 @@ export class Engine {
       limits: tuning,
       initialShardsOf: options.initialShardsOf,
       onCaughtUp: options.onCaughtUp,
-      protocolVersion: options.protocolVersion,
       onFailure: onStorageFailure,
     })
   }

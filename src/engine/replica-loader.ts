@@ -36,7 +36,6 @@ export interface ReplicaLoaderOptions extends Pick<NodeContext, 'nodeId' | 'runt
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
   readonly onCaughtUp?: ReplicaOptions['onCaughtUp']
-  readonly protocolVersion?: ReplicaOptions['protocolVersion']
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits

@@ -9,14 +9,14 @@
  * 4. A replica whose state is corrupt still takes part in consensus (corruption/repairs.ts).
  * 5. Entries leave the start of the log only after their effects have been flushed.
  * 6. After a violated invariant, no further flush starts. A restart continues from the last flush and the log.
- * 7. From protocol version 5 on, a run entry precedes a leader's proposals in each term (machine/watch/runs.ts).
+ * 7. A run entry precedes a leader's proposals in each term (machine/watch/runs.ts).
  */
 
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import { type CommandResult, metaGroup } from '../protocol/entries/command.js'
-import { encodeRunEntry, newRun, noRun, runProtocolVersion } from '../protocol/entries/history-entries.js'
+import { encodeRunEntry, newRun } from '../protocol/entries/history-entries.js'
 import { ContradictionError, InvariantError, invariant } from '../raft/invariant.js'
 import { membersOf, quorumValue, votersOf } from '../raft/quorum.js'
 import {
@@ -113,8 +113,6 @@ export interface ReplicaOptions {
   readonly initialShardsOf?: ((group: number) => readonly number[]) | undefined
   /** Called when the replica has caught up as the leader. If it is set, a data group then waits for `resume`. */
   readonly onCaughtUp?: (() => void) | undefined
-  /** Returns the cluster's protocol version. Without it, the replica begins no first run. */
-  readonly protocolVersion?: (() => number) | undefined
   readonly timers: EngineTimers
   readonly runtime: Runtime
   readonly host: ReplicaHost
@@ -246,10 +244,8 @@ export class Replica implements TimedReplica {
 
   /** No entry is smaller than this one, so a core that refuses it also refuses the proposal that follows. */
   #beginRun(): void {
-    const { protocolVersion, runtime } = this.#options
+    const { runtime } = this.#options
     if (this.group === metaGroup || !this.isLeader) return
-    // An earlier run proves that the cluster has the version, even if this node's map is older.
-    if ((protocolVersion?.() ?? 0) < runProtocolVersion && this.machine.runs.current === noRun) return
     const { lastIndex } = this.core
     this.#step({ type: 'propose', id: this.#pending.addWrite(() => {}), data: encodeRunEntry(newRun(runtime)) })
     if (this.core.lastIndex > lastIndex) this.#runTerm = this.core.term

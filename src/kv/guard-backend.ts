@@ -8,6 +8,6 @@ export const guardBackend = Symbol('guard backend')
 /** Sets or lifts a guard in every shard that can hold keys of its view. */
 export type GuardBackend = (guard: IndexGuard, isSet: boolean, wait: WaitOptions) => Promise<unknown>
 
-/** Returns undefined while the store's cluster is below `guardProtocolVersion`. */
+/** Returns undefined for a store that keeps no guards. */
 export const guardsOf = (store: object): GuardBackend | undefined =>
   (store as { readonly [guardBackend]?: GuardBackend })[guardBackend]

@@ -11,7 +11,7 @@
  *    new session.
  * 4. A waiter of a semaphore takes a permit when the holders and the waiters ahead of it leave one free, in the same
  *    transaction in which it leaves the waiting queue. So of all holders, the one that joined last has counted the
- *    others. 0.4.0 follows a stricter rule with the same keys: it takes a permit only as the first waiter.
+ *    others.
  */
 
 import { type QuorateError, UnavailableError } from '../base/errors.js'

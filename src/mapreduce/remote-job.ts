@@ -24,7 +24,6 @@ import {
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
-import { isFromLastRelease } from './protocol/task-messages.js'
 import { encodeError, readOutcome, withJob } from './record/job-outcome.js'
 import { describeNeeds } from './record/job-reach.js'
 import { JobRecord, type OrphanedJob, readRecord } from './record/job-record.js'
@@ -52,12 +51,9 @@ export async function handOverJob(
 ): Promise<string | undefined> {
   for (const { address } of nodes) {
     // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
-    const start = (request: typeof job) =>
-      messenger.request(address, RecordMethod.start, startRequest.encode(request), { timeoutMs: timing.nodeTimeoutMs })
     try {
-      const reply = await start(job).catch((error) =>
-        isFromLastRelease(error) ? start({ ...job, reducers: undefined }) : Promise.reject(error),
-      )
+      const options = { timeoutMs: timing.nodeTimeoutMs }
+      const reply = await messenger.request(address, RecordMethod.start, startRequest.encode(job), options)
       if (startReply.decode(reply).isAccepted) return address
     } catch {
       // The node is unreachable or overloaded. If it has started the job anyway, only one node gets the job's record.

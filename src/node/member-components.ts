@@ -67,8 +67,6 @@ export interface MemberEvents {
   caughtUp: []
   /** The client has found its cluster map to be out of date. */
   mapStale: []
-  /** A client of 0.4.0 has written the catalog of a view, and does not guard it. */
-  unguarded: [root: string]
   /** The wall clock of another member may have changed. */
   peerClock: []
   /** A guard of the member's identity has stopped it. */
@@ -244,7 +242,6 @@ function createServices(resources: Resources, options: MemberOptions, settings: 
     limits,
     historyKeepMs,
     isCorrupt: (group) => engine.isCorrupt(group),
-    onUnguarded: (root) => events.emit('unguarded', root),
   })
   const backups = new BackupService({ runtime, messenger, router, engine, space, chunkBytes })
   const digests = new DigestService({ nodeId, runtime, messenger, directory, engine, ownership, onNotice })
@@ -315,7 +312,6 @@ function createControl(
   const readiness = new Readiness({ nodeId, runtime, messenger, router, engine, host, timers }, clones)
   const archiver = createArchiver?.(archivedMember({ nodeId, router, onNotice }, client))
   const guarding = new IndexGuarding({ runtime, router, host, keeper, kv: client })
-  events.on('unguarded', (root) => guarding.guardView(root))
   const refreshMap = async () => {
     // A clone leads the groups in which its original is the only voter, and must not act on them.
     if (messenger.isHeld) throw new UnavailableError('No member has responded to this node yet')

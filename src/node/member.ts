@@ -171,7 +171,6 @@ async function openComponents(options: MemberOptions, settings: OpeningSettings)
       onNotice,
       onStatus,
       onCaughtUp: () => events.emit('caughtUp'),
-      protocolVersion: () => router.protocolVersion,
       initialRestore: () => router.restore,
       initialShardsOf: (group) => router.ownership.shardsOf(group),
     })

@@ -66,8 +66,7 @@ export interface NodeStatus {
   /** The highest protocol version that the node's release supports. */
   readonly maxProtocolVersion?: number
   /**
-   * The cluster's protocol version, as far as this node knows. Absent while the cluster is bootstrapping, and for nodes
-   * before protocol 4.
+   * The cluster's protocol version, as far as this node knows. Absent while the cluster is bootstrapping.
    */
   readonly protocolVersion?: number
   /**
@@ -123,7 +122,7 @@ export interface NodeStatus {
   readonly failedReplicas?: readonly FailedReplica[]
   /** The corruption that this node has found and repaired. Absent for a client. */
   readonly corruption?: CorruptionCounts
-  /** The space on this node's volume. Absent for a client, for nodes before protocol 4, and if the volume has no size. */
+  /** The space on this node's volume. Absent for a client, and if the volume has no size. */
   readonly diskSpace?: DiskSpaceStatus
   /** The groups that refuse writes with `NO_SPACE`, as far as this node knows. Absent for a client. */
   readonly fullGroups?: readonly number[]

@@ -61,7 +61,6 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
   let turn: Turn | undefined
   return {
     start: () => null,
-    acceptsSums: () => true,
     read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
     scan: (range, onPage) => {
       onPage(now())

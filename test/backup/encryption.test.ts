@@ -25,7 +25,7 @@ import { shell } from '../command/support.js'
 import { until } from '../support/conditions.js'
 import { freePorts } from '../support/directories.js'
 import { ProxiedCluster } from '../support/proxied-cluster.js'
-import { currentBuild, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { newSeed } from '../support/seed.js'
 import { contentOf, expectFailure, nextPoint, restoredContent, scenario, statusOf } from './archive/support.js'
 import { writeBackupFile } from './support/backup-file.js'
@@ -249,49 +249,36 @@ describe('the key of a backup', () => {
   })
 })
 
-describe('an encrypted archive of a cluster that is upgraded from 0.4.0', () => {
-  scenario(
-    'is continued by a member of 0.4.0, and mixes both formats once that member is upgraded',
-    async (site, context) => {
-      const old = await releasedBuild(context, releaseCommits['0.4.0'])
-      const source = { from: site.to, encryptionKey: key }
-      const archive = { to: site.to, intervalMs: 100, encryptionKey: key }
-      const formats = () =>
-        new Set(
-          site
-            .files()
-            .filter((file) => /\.(point|data)$/.test(file))
-            .map((file) => readFileSync(file, 'latin1')[16]),
-        )
-      await ProxiedCluster.run(['a', 'b', 'c'], async (cluster) => {
-        const [a] = await Promise.all([
-          cluster.start('a', currentBuild, { archive }),
-          cluster.start('b'),
-          cluster.start('c', old),
-        ])
-        await a.kv.put('early', '1')
-        await nextPoint(a)
-        expect(statusOf(a).archiver).to.equal('a')
-        expect([...formats()]).to.deep.equal(['1'])
-        expect((await old.verifyBackup(source)).entries).to.be.above(0)
-        await cluster.stop('c')
-        const taker = await cluster.start('c', old, { archive })
-        await cluster.stop('a')
-        await taker.kv.put('between', '2')
-        await until(() => statusOf(taker).archiver === 'c', 'the takeover', 60_000)
-        await nextPoint(taker)
-        expect(statusOf(taker)).to.include({ error: null, lastGap: null })
-        expect(await restoredContent(source)).to.deep.equal(await contentOf(taker.kv))
-        await cluster.start('a')
-        await cluster.stop('c')
-        const c = await cluster.start('c', currentBuild, { archive })
-        await until(() => c.status().protocolVersion === 5)
-        await c.kv.put('late', '3')
-        await nextPoint(c)
-        expect([...formats()].sort()).to.deep.equal(['1', '2'])
-        expect(readdirSync(site.to)).to.have.length(1)
-        expect(await restoredContent(source)).to.deep.equal(await contentOf(c.kv))
-      })
-    },
-  )
+describe('an encrypted archive of a cluster that is upgraded', () => {
+  scenario('is continued by a member of the last release, and by this build again', async (site, context) => {
+    const old = await releasedBuild(context, releaseCommits[lastRelease])
+    const source = { from: site.to, encryptionKey: key }
+    const archive = { to: site.to, intervalMs: 100, encryptionKey: key }
+    await ProxiedCluster.run(['a', 'b', 'c'], async (cluster) => {
+      const [a] = await Promise.all([
+        cluster.start('a', currentBuild, { archive }),
+        cluster.start('b'),
+        cluster.start('c', old),
+      ])
+      await a.kv.put('early', '1')
+      await nextPoint(a)
+      expect(statusOf(a).archiver).to.equal('a')
+      expect((await old.verifyBackup(source)).entries).to.be.above(0)
+      await cluster.stop('c')
+      const taker = await cluster.start('c', old, { archive })
+      await cluster.stop('a')
+      await taker.kv.put('between', '2')
+      await until(() => statusOf(taker).archiver === 'c', 'the takeover', 60_000)
+      await nextPoint(taker)
+      expect(statusOf(taker)).to.include({ error: null, lastGap: null })
+      expect(await restoredContent(source)).to.deep.equal(await contentOf(taker.kv))
+      await cluster.start('a')
+      await cluster.stop('c')
+      const c = await cluster.start('c', currentBuild, { archive })
+      await c.kv.put('late', '3')
+      await nextPoint(c)
+      expect(readdirSync(site.to)).to.have.length(1)
+      expect(await restoredContent(source)).to.deep.equal(await contentOf(c.kv))
+    })
+  })
 })

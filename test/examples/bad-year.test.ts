@@ -108,9 +108,9 @@ describe('a bad year of the example shop', function () {
     await eventually(async () => (await shipments.count()) === 0, 'all shipments')
   }
 
-  /** totals.md. Each process has its own reader, so all are asked. The released shop has no totals. */
+  /** totals.md. Each process has its own reader, so all are asked. */
   async function auditTotals(orders: Order[]): Promise<void> {
-    for (const machine of machines.filter(({ isRunning, isUpgraded }) => isRunning && isUpgraded)) {
+    for (const machine of machines.filter(({ isRunning }) => isRunning)) {
       const { text } = await machine.firstResponse('/sales')
       expect(JSON.parse(text), `the totals on ${machine.id}`).to.deep.equal(salesOf(orders))
     }
@@ -155,7 +155,7 @@ describe('a bad year of the example shop', function () {
       'tokens that did not rise',
     ).to.deep.equal([])
     await auditTotals(orders)
-    if (machines.some(({ isUpgraded }) => isUpgraded)) await auditInvoices(orders)
+    await auditInvoices(orders)
     for (const customer of customers) customer.isOrdering = true
     await expectService()
   }
@@ -174,14 +174,13 @@ describe('a bad year of the example shop', function () {
     }
   }
 
-  /**
-   * upgrading.md. Only the new shop works on the queue of invoices, so its groups may be used from the first upgraded
-   * member on. That member also builds the totals, while the others go on writing orders.
-   */
+  /** upgrading.md. */
   async function upgrade(): Promise<void> {
     const ids = machines.map(({ id }) => id).join(', ')
     expect(await quorate('status', '--seeds', seeds().join())).to.include(`release ${lastRelease}: ${ids}\n`)
-    expect(await runCommand(released.command, 'status', '--seeds', seeds().join())).to.include('protocol version 4\n')
+    expect(await runCommand(released.command, 'status', '--seeds', seeds().join())).to.include(
+      `protocol version ${protocol.oldest}\n`,
+    )
     await runCommand(released.command, 'backup', 'before-upgrade', '--seeds', seeds().join())
     variables = { QUORATE_BOOTSTRAP: members(), QUORATE_ARCHIVE: archive() }
     for (const machine of machines) {

@@ -36,38 +36,10 @@ describe('a member of this build beside one of the last release', () => {
     await rm(directory, { recursive: true, force: true })
   })
 
-  it('reads the output of the last release at a prefix, which refuses the blocks of this build', async () => {
-    const [current, last] = [members[0]!, members[1]!]
-    const job = { job: 'word-count', engine: 'inline' } as const
-    const write = ({ build, node }: typeof last, words: string[]) => {
-      const output = build.toKv({ prefix: 'words/', overwrite: true, ...(words.length === 0 && { allowEmpty: true }) })
-      return node.mapReduce({ ...job, input: build.fromItems(words), output }).result()
-    }
-    const read = ({ build, node }: typeof last) =>
-      node
-        .mapReduce({ ...job, job: 'sort', input: build.fromKv({ prefix: 'words/' }), output: build.toArray() })
-        .result()
-    await write(last, ['a b b'])
-    const opened = await last.build.openOutput(last.node.kv, 'words/')
-    expect(await (await current.build.openOutput(current.node.kv, 'words/')).get('b')).to.equal(2)
-    expect((await read(current)).output).to.deep.equal((await read(last)).output)
-
-    for (const words of [['a b b c'], []]) {
-      await write(current, words)
-      for (const call of [
-        () => opened.get('b'),
-        () => last.build.openOutput(last.node.kv, 'words/'),
-        () => write(last, ['d']),
-      ])
-        expect(await failureOf(call())).to.include({ code: 'MALFORMED' })
-      expect(await failureOf(read(last))).to.match(/upgrade quorate/)
-    }
-  })
-
   for (const [at, role] of ['this build', 'the last release'].entries()) {
     const pair = () => [members[at]!, members[1 - at]!] as const
 
-    it(`runs a job that ${role} coordinates only on that release, and the other follows`, async () => {
+    it(`runs a job that ${role} coordinates, and the other follows`, async () => {
       const [{ build, node }, other] = pair()
       const path = join(directory, 'towns.csv')
       await writeFile(path, `id,town\n${Array.from({ length: 90 }, (_, id) => `${id},"town ${id % 3}"\n`).join('')}`)
@@ -75,15 +47,34 @@ describe('a member of this build beside one of the last release', () => {
       const common = { input: build.fromFiles(path), output: build.toArray(), splitBytes: 300 }
       const job = node.mapReduce({ ...common, job: 'towns' })
       const followed = other.node.job(job.jobId).result()
-      const workers = new Set<string>()
-      for await (const event of job) if (event.type === 'task-started') workers.add(event.nodeId)
-      expect([...workers]).to.have.members([`n${at}`])
       const { output } = await job.result()
       expect(output.pairs).to.have.deep.members(expected)
       expect((await followed).output).to.deep.equal(output)
 
       const builtIn = await node.mapReduce({ ...common, job: 'count-by', params: { column: 'town' } }).result()
       expect(builtIn.output.pairs).to.have.deep.members(expected)
+    })
+
+    it(`reads and replaces the output that ${role} has written at a prefix`, async () => {
+      const prefix = `words ${at}/`
+      const job = { engine: 'inline', reducers: 1 } as const
+      const write = ({ build, node }: (typeof members)[number], words: string[]) => {
+        const output = build.toKv({ prefix, overwrite: true, allowEmpty: true })
+        return node.mapReduce({ ...job, job: 'word-count', input: build.fromItems(words), output }).result()
+      }
+      const read = ({ build, node }: (typeof members)[number], from = prefix) =>
+        node.mapReduce({ ...job, job: 'sort', input: build.fromKv({ prefix: from }), output: build.toArray() }).result()
+      const [one, other] = pair()
+      for (const [writer, reader, words, count] of [
+        [one, other, ['a b b'], 2],
+        [other, one, ['a b b b'], 3],
+        [one, other, [], undefined],
+      ] as const) {
+        await write(writer, [...words])
+        expect(await (await reader.build.openOutput(reader.node.kv, prefix)).get('b')).to.equal(count)
+        expect((await read(reader)).output).to.deep.equal((await read(writer)).output)
+        expect(await failureOf(read(members[0]!, prefix.slice(0, -1)))).to.include({ code: 'INPUT_UNREADABLE' })
+      }
     })
 
     it(`runs, moves and cancels the queue jobs that ${role} adds`, async () => {

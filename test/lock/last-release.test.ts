@@ -1,18 +1,18 @@
-/** Tests that locks and semaphores exclude a real client of 0.4.0, before and after the members have been upgraded. */
+/** Tests that locks and semaphores exclude a real client of the last release, throughout an upgrade. */
 import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
 import type { NamedLock } from '../../src/lock/index.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { UpgradedCluster } from '../integration/views/upgraded-cluster.js'
-import { type Build, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { type Build, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { burst } from '../support/store-operations.js'
 
-describe('the locks of this build and of 0.4.0', () => {
+describe('the locks of this build and of the last release', () => {
   let old: Build
 
   before(async function () {
     this.timeout(120_000)
-    old = await releasedBuild(this, releaseCommits['0.4.0'])
+    old = await releasedBuild(this, releaseCommits[lastRelease])
   })
 
   /** Each build takes the last permit behind the other, is refused by it, and then both compete. */
@@ -56,7 +56,6 @@ describe('the locks of this build and of 0.4.0', () => {
       await cluster.open(false)
       try {
         await cluster.withOldClient(async (oldClient) => {
-          // Only a leader of this build reports the lengths of queues.
           for (const leader of ['a', 'b']) {
             for (const { group } of cluster.client.cluster.groups())
               await cluster.client.cluster.transfer(group, leader)

@@ -1,6 +1,6 @@
 /**
- * Tests a queue that this build shares with a real build of 0.4.0, which has no job groups, settings or schedules. The
- * data directories of all releases are checked in test/stored-data.
+ * Tests a queue that this build shares with a real build of the last release, and the jobs whose keys 0.4.0 has chosen.
+ * The data directories of all releases are checked in test/stored-data.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -10,7 +10,7 @@ import { freeAddresses } from '../../scripts/workspace.js'
 import type { Node } from '../../src/index.js'
 import { type AddOptions, type JobState, type Queue, type QueueOptions, RetryLater } from '../../src/queue/index.js'
 import { until } from '../support/conditions.js'
-import { type Build, currentBuild, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { type Build, currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 
 const hourMs = 3_600_000
 type Jobs = Queue<string>
@@ -37,7 +37,7 @@ async function addAndFail(
   return id
 }
 
-describe('a queue in a cluster of two members of 0.4.0 and one of this build', () => {
+describe('a queue in a cluster of two members of the last release and one of this build', () => {
   const nodes: Node[] = []
   let released: Build
   let directory: string
@@ -45,7 +45,7 @@ describe('a queue in a cluster of two members of 0.4.0 and one of this build', (
   let tests = 0
 
   before(async function () {
-    released = await releasedBuild(this, releaseCommits['0.4.0'])
+    released = await releasedBuild(this, releaseCommits[lastRelease])
     directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
     seeds = await freeAddresses(3)
     const bootstrap = { nodes: seeds.map((address, at) => ({ id: `n${at}`, address })), groups: 2, shards: 4 }
@@ -55,7 +55,7 @@ describe('a queue in a cluster of two members of 0.4.0 and one of this build', (
       nodes.push(await openNode({ ...options, transport: tcp({ listen: address }) }))
     }
     await Promise.all(nodes.map((node) => node.ready()))
-    // The requests of this build must be served by the code of 0.4.0.
+    // The requests of this build must be served by the code of the last release.
     for (const group of [1, 2]) await nodes[0]!.cluster.transfer(group, `n${group}`)
   })
   beforeEach(() => tests++)
@@ -89,19 +89,21 @@ describe('a queue in a cluster of two members of 0.4.0 and one of this build', (
   const stateOf = (data: string): JobState =>
     data === 'dead' ? 'failed' : ['retried', 'deferred', 'delayed', 'parked'].includes(data) ? 'delayed' : 'waiting'
 
+  async function cancelEach(queue: Jobs, ids: Record<string, string>) {
+    for (const [data, id] of Object.entries(ids)) {
+      expect(await queue.get(id), data).to.include({ id, data, state: stateOf(data) })
+      expect(await (data === 'dead' ? queue.forget(id) : queue.cancel(id)), data).to.equal(true)
+    }
+  }
+
   for (const [title, producer, consumer] of [
-    ['this build takes over from 0.4.0', old, current],
-    ['0.4.0 takes over from this build', current, old],
+    ['this build takes over from the last release', old, current],
+    ['the last release takes over from this build', current, old],
   ] as const)
     describe(title, () => {
       it('finds and cancels each kind of job', async () => {
-        const queue = consumer()
-        for (const [data, id] of Object.entries(await addEachKind(producer))) {
-          expect(await queue.get(id), data).to.include({ id, data, state: stateOf(data) })
-          expect(await (data === 'dead' ? queue.forget(id) : queue.cancel(id)), data).to.equal(true)
-          expect(await producer().get(id), data).to.equal(undefined)
-        }
-        expect(await nodes[0]!.kv.count({ prefix: `queues/${queue.name}/` })).to.equal(0)
+        await cancelEach(consumer(), await addEachKind(producer))
+        expect(await nodes[0]!.kv.count({ prefix: `queues/${consumer().name}/` })).to.equal(0)
       })
 
       it('runs each kind of job once', async () => {
@@ -118,7 +120,18 @@ describe('a queue in a cluster of two members of 0.4.0 and one of this build', (
       })
     })
 
-  it('finds, cancels, interrupts and runs the jobs of a worker of 0.4.0 that has gone', async () => {
+  it('finds and cancels each kind of job in a store of 0.4.0', async function () {
+    const build = await releasedBuild(this, releaseCommits['0.4.0'])
+    const location = join(directory, 'local')
+    const written = await build.openLocal({ location })
+    const ids = await addEachKind((options) => new build.Queue(written.kv, 'work', options))
+    await written.close()
+    await using store = await currentBuild.openLocal({ location })
+    await cancelEach(new currentBuild.Queue(store.kv, 'work'), ids)
+    expect(await store.kv.count({ prefix: 'queues/' })).to.equal(0)
+  })
+
+  it('finds, cancels, interrupts and runs the jobs of a worker of the last release that has gone', async () => {
     const ids = await Promise.all(['cancelled', 'interrupted', 'expired'].map((data) => old().add(data)))
     const transport = released.tcp()
     const client = await released.openNode({ role: 'client', seeds, transport })
@@ -139,40 +152,38 @@ describe('a queue in a cluster of two members of 0.4.0 and one of this build', (
     expect(runs).to.have.members(['interrupted', 'expired'])
   })
 
-  it('keeps the jobs of groups from a worker of 0.4.0, and runs them in order within their limits', async () => {
-    const queue = current({ retryAfterMs: 10 })
+  it('runs the jobs of groups in order and within their limits, with workers of both builds', async () => {
+    const [queue, other] = [current({ retryAfterMs: 10 }), old({ retryAfterMs: 10 })]
     await queue.configure({ concurrency: 2, perGroup: { rate: { max: 100, perMs: 1000 } } })
-    await queue.configure({ group: 'b', paused: true })
-    const [oldRuns, errors]: [string[], unknown[]] = [[], []]
-    const onError = (error: unknown) => void errors.push(error)
-    await using _oldWorker = old().work(({ data }) => void oldRuns.push(data), { onError })
-    for (const data of '321') for (const group of 'ab') await queue.add(data, { group })
-    // The worker would take this job last.
-    await queue.result(await queue.add('ungrouped', { id: 'last', priority: 9 }))
-    expect(await queue.count()).to.equal(6)
+    await other.configure({ group: 'b', paused: true })
+    for (const data of '321') for (const group of 'ab') await (data === '2' ? other : queue).add(data, { group })
 
-    const runs: string[] = []
-    await using _worker = queue.work(
-      ({ group, data, attempt }, { complete }) => {
-        runs.push(group + data)
-        if (attempt === 1 && data === '2') throw new Error('failed')
-        return complete((tx) => tx.put(`done/${group}${data}`, ''))
-      },
-      { concurrency: 4, onError },
-    )
+    const [runs, errors]: [string[], unknown[]] = [[], []]
+    const work = (on: Jobs) =>
+      on.work(
+        ({ group, data, attempt }, { complete }) => {
+          runs.push(group + data)
+          if (attempt === 1 && data === '2') throw new Error('failed')
+          return complete((tx) => tx.put(`done/${group}${data}`, ''))
+        },
+        { concurrency: 4, onError: (error) => void errors.push(error) },
+      )
+    await using _worker = work(queue)
+    await using _oldWorker = work(other)
     await untilCount(queue, 3)
     await queue.configure({ group: 'b', paused: null })
     await untilCount(queue, 0)
     expect(runs.join(' ')).to.equal('a3 a2 a2 a1 b3 b2 b2 b1')
     expect(await nodes[2]!.kv.count({ prefix: 'done/' })).to.equal(6)
-    expect({ oldRuns, errors }).to.deep.equal({ oldRuns: ['ungrouped'], errors: [] })
+    expect(errors).to.deep.equal([])
   })
 
-  it('adds one job for each occurrence of a schedule', async () => {
+  it('adds one job for each occurrence of a schedule, with workers of both builds', async () => {
     await current().schedule('tick', { cron: '* * * * * *', data: 'tick', group: 'ticks', missed: 'all' })
     const times: number[] = []
-    await using _oldWorker = old().work(() => void times.push(Number.NaN))
-    await using _worker = current().work(({ occurrence }) => void times.push(occurrence!.atMs))
+    const work = (on: Jobs) => on.work(({ occurrence }) => void times.push(occurrence!.atMs))
+    await using _oldWorker = work(old())
+    await using _worker = work(current())
     await until(() => times.length >= 3, 'three occurrences')
     expect(await current().unschedule('tick')).to.equal(true)
     expect(times).to.deep.equal(times.map((_, at) => times[0]! + 1000 * at))

@@ -87,7 +87,7 @@ describe('the totals of a cluster', () => {
   }
 
   for (const isUpgraded of [true, false])
-    it(`are right after a restore into another cluster, at protocol version ${isUpgraded ? 5 : 4}`, function () {
+    it(`are right after a restore into another cluster, ${isUpgraded ? 'without' : 'with'} a member of the last release`, function () {
       return simulate(this, async (cluster) => {
         await cluster.open(isUpgraded)
         await fill(ordersOf(cluster.client), 30)
@@ -98,7 +98,7 @@ describe('the totals of a cluster', () => {
       })
     })
 
-  it('count the writes of release 0.4.0 before, during and after an upgrade', function () {
+  it('count the writes of the last release before, during and after an upgrade', function () {
     return simulate(this, async (cluster) => {
       await cluster.open(false)
       const [orders, spending] = [ordersOf(cluster.client), await declare(cluster.client)]

@@ -107,7 +107,6 @@ const oneRelease: IndexMix = {
   count: 100,
   calls: everyIndexCall,
   releases: ['first'],
-  hasOldClient: false,
   numbers: 1000,
 }
 const steadyTotals: TotalsMix = {
@@ -747,7 +746,7 @@ const directions = {
     indexes: { count: 200, calls: [...plainCalls, 'plain-transaction', 'build', 'build', 'drop'] },
     network: { repeatRate: 0.1, heldRate: 0.02 },
   },
-  /** Releases with other functions, and a process of 0.4.0, write beside each other's builds and repairs. */
+  /** Releases with other functions write beside each other's builds and repairs. */
   indexReleases: {
     ...acrossGroups,
     duration: 30,
@@ -756,7 +755,6 @@ const directions = {
     indexes: {
       calls: ['put', 'put', 'put', 'plain-put', 'plain-transaction', 'build', 'repair'],
       releases: ['first', 'reformatted', 'changed'],
-      hasOldClient: true,
     },
   },
   /** Guarded shards move, and are backed up. */

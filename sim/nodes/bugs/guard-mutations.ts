@@ -6,7 +6,6 @@ import { Restoration } from '../../../src/engine/machine/restoration.js'
 import { ShardExport } from '../../../src/engine/machine/shard-export.js'
 import { guardBackend } from '../../../src/kv/guard-backend.js'
 import { RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
-import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { IndexSet } from '../../../src/view/indexes/index-set.js'
 import { digestOf } from '../../../src/view/user-functions.js'
@@ -60,7 +59,6 @@ export const guardMutations: readonly NodeMutation[] = [
     description: 'A build lists the keys without waiting for its guard',
     inject: (seams) => {
       seams.replaceGetter(KvClient, guardBackend, (kv, change) => {
-        if (change === undefined) return undefined
         return async (guard, isSet, wait) => {
           if (!isSet) return change(guard, isSet, wait)
           return void pause(runtimeOf(kv), 100)
@@ -79,19 +77,6 @@ export const guardMutations: readonly NodeMutation[] = [
       seams.replace(Guards, 'refusal', (refusal) => {
         return function (name, viewLength) {
           return viewLength === undefined ? refusal.call(this, name) : null
-        }
-      })
-    },
-  },
-  {
-    name: 'commands-pass-guards',
-    violates: ['I1'],
-    plan: 'indexBuilds',
-    description: 'A client does not mark its commands for guards to check',
-    inject: (seams) => {
-      seams.replace(ClientSession, 'encode', (encode) => {
-        return function (writer, writes) {
-          encode.call(this, writer, writes, false)
         }
       })
     },
@@ -120,20 +105,6 @@ export const guardMutations: readonly NodeMutation[] = [
       seams.replace(IndexSet, 'indexesIn', (indexesIn) => {
         return function (catalog) {
           return indexesIn.call(this, catalog).map((index) => ({ ...index, isRefused: false }))
-        }
-      })
-    },
-  },
-  {
-    name: 'repair-skips-bypassed-values',
-    violates: ['I1'],
-    plan: 'indexReleases',
-    description: 'A repair adds no entries for the values that 0.4.0 has written past a built index',
-    inject: (seams) => {
-      seams.replace(IndexSet, 'positionsToStore', (positionsToStore) => {
-        return function (index, name, value) {
-          const isSkipped = 'state' in index && index.state === 'ready' && Buffer.from(value ?? []).includes('0.4.0')
-          return positionsToStore.call(this, index, name, isSkipped ? null : value)
         }
       })
     },

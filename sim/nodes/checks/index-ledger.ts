@@ -2,7 +2,7 @@
  * IndexLedger follows one view and its index through the commit order, and judges the state after every change.
  *
  * - I1: A built index has an entry for every value, by each function that it says agrees. Excused are only the values
- *   that 0.4.0 or another function has written, until a build or a repair that began afterwards has completed.
+ *   that another function has written, until a build or a repair that began afterwards has completed.
  * - I2: A refused function writes no value, and a plain write is refused only if the view has had a live index during
  *   the call.
  * - I4: `buildIndexes()` succeeds only if the index has been built with its function, or verified for it.
@@ -20,7 +20,7 @@ import type { CommitOrder, Writes } from './commit-order.js'
 /** A counter in a view is a bare number, which has neither field and is not listed. */
 export interface Item {
   readonly number?: number
-  readonly by?: Release | 'plain' | '0.4.0'
+  readonly by?: Release | 'plain'
 }
 
 /** Two functions return the same index key only for the same number, so neither takes over the other's entries. */
@@ -49,7 +49,7 @@ export const recordIn = (catalog: string | undefined): IndexRecord | undefined =
 /** Whether the writer of a value may have left it without the entry that the function of `release` gives it. */
 export function mayLackEntry(item: Item, release: Release): boolean {
   if (item.by === undefined || item.by === 'plain') return false
-  return item.by === '0.4.0' || indexFunctions[item.by](item) !== indexFunctions[release](item)
+  return indexFunctions[item.by](item) !== indexFunctions[release](item)
 }
 
 export interface IndexLedgerEnvironment {
@@ -107,8 +107,6 @@ export class IndexLedger {
     if (!records.some(isOwn) && !(begun >= 0 && records.slice(begun).some(isDue)))
       this.#violation('I4', `a build with the ${release} function succeeds, but the index is ${this.#description}`)
     if (!isRepair || !isOwn(this.#record)) return
-    if ([...this.#items.values()].some((item) => item.by === '0.4.0' && item.position > this.#scannedAt[release]))
-      this.#environment.reach('index-repaired-after-bypass')
     this.#scannedAt[release] = Math.max(this.#scannedAt[release], position)
     this.#checkEntries(release)
   }

@@ -1,9 +1,6 @@
 /**
  * Runs the index calls of a plan through real clients, and reports them to the ledgers that judge them
  * (checks/index-ledger.ts). After healing, it examines the views through the public calls, also in a restored store.
- *
- * The node of `oldClient` stands for a process of 0.4.0. It runs this build, but its puts are not marked for guards to
- * check, so the log has the commands that 0.4.0 would send.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
@@ -11,11 +8,7 @@ import { QuorateError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
 import { guardBackend } from '../../../src/kv/guard-backend.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
-import { guardProtocolVersion } from '../../../src/protocol/keys/index-guards.js'
-import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
-import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
-import { Router } from '../../../src/shard/router.js'
 import { rootOf } from '../../../src/view/indexes/index-layout.js'
 import type { Store } from '../../../src/view/store.js'
 import { IndexLedger, type Item, indexFunctions, mayLackEntry, readerOf, recordIn } from '../checks/index-ledger.js'
@@ -53,7 +46,6 @@ export class NodeIndexes {
     const { world, plan, checker, violation } = environment
     const judge = { commitOrder: checker.commitOrder, violation, reach: checker.reach.bind(checker) }
     this.#ledgers = viewPrefixes.map((prefix) => new IndexLedger(judge, prefix))
-    this.#unmarkOldWrites(seams)
     this.#delayGuardChanges(seams)
     for (const planned of plan.indexCalls!) world.schedule(planned.atUs, () => this.#begin(planned))
   }
@@ -67,38 +59,13 @@ export class NodeIndexes {
     return [...this.#pending.values()].filter(({ alive }) => alive).length
   }
 
-  get #isOld(): boolean {
-    const { world, plan, home } = this.#environment
-    return plan.oldClient !== undefined && world.current?.name === home(plan.oldClient).name
-  }
-
-  #unmarkOldWrites(seams: Seams): void {
-    const isOld = () => this.#isOld
-    seams.replace(ClientSession, 'encode', (encode) => {
-      return function (writer, writes, respectsGuards) {
-        encode.call(this, writer, writes, respectsGuards && !isOld())
-      }
-    })
-    // The node's other parts must see the true version, so only the synchronous encoding of a step sees the old one.
-    let isEncoding = false
-    seams.replaceGetter(Router, 'protocolVersion', (_, version) => (isEncoding ? guardProtocolVersion - 1 : version))
-    seams.replace(TransactionRequests, 'step', (send) => {
-      return function (...parameters) {
-        isEncoding = isOld()
-        const result = send.apply(this, parameters)
-        isEncoding = false
-        return result
-      }
-    })
-  }
-
   /** Some requests stall after their sender has read the catalog, so that those of later builds overtake them. */
   #delayGuardChanges(seams: Seams): void {
     const { world, plan } = this.#environment
     const random = world.stream('guard changes')
     seams.replaceGetter(KvClient, guardBackend, (_, change) => {
       const process = world.current
-      if (change === undefined || process === null || this.#isStopped) return change
+      if (process === null || this.#isStopped) return change
       return async (...parameters) => {
         if (random.chance(0.3)) await pause(process, random.between(0, 3 * plan.tuning.electionTimeoutMs))
         return change(...parameters)
@@ -119,7 +86,7 @@ export class NodeIndexes {
     const ledger = this.#ledgers[view]!
     const call = ledger.begin(release)
     const isPlain = name.startsWith('plain-')
-    const mayBeRefused = isPlain && name !== 'plain-delete' && !this.#isOld
+    const mayBeRefused = isPlain && name !== 'plain-delete'
     try {
       await (isPlain ? this.#callPlain(planned, kv) : this.#callIndexed(planned, kv))
       if (!process.alive) return
@@ -140,7 +107,7 @@ export class NodeIndexes {
   async #callPlain({ call, view, key, number, timeoutMs }: PlannedIndexCall, kv: Store): Promise<unknown> {
     const wait = { timeoutMs }
     const name = `${viewPrefixes[view]}${key}`
-    const value = JSON.stringify({ number, by: this.#isOld ? '0.4.0' : 'plain' } satisfies Item)
+    const value = JSON.stringify({ number, by: 'plain' } satisfies Item)
     const put = { put: name, value }
     if (call === 'plain-put') return kv.put(name, value, wait)
     if (call === 'plain-delete') return kv.delete(name, wait)
@@ -178,7 +145,7 @@ export class NodeIndexes {
       const fail = (problem: string) =>
         this.#environment.violation('I1', `In the ${store} store, the index of ${prefix} ${problem}`)
       if (record?.state === 'ready') {
-        if (!this.#isOld) await this.#checkGuarded(kv, prefix, wait, store)
+        await this.#checkGuarded(kv, prefix, wait, store)
         const found = await lookUp()
         // The ledger knows which values a later function may lack, but a backup does not say.
         const missing = items.find(({ key, value }) => !found.includes(key) && !isDoubtful(value))

@@ -15,7 +15,7 @@ import { Waiters, waitAtMost } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { openObjectStore } from '../../objects/open.js'
 import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
-import { Envelope, formatAt } from './envelope.js'
+import { Envelope } from './envelope.js'
 import { newProgress, revisionsOfLastPoint } from './progress.js'
 import type { Observation } from './sampler.js'
 import { defaultIntervalMs, defaultRetentionMs, keysOf } from './settings.js'
@@ -99,7 +99,7 @@ export class Archiver {
     this.#store = store
     this.#archived = archived
     this.#runtime = archived.context.runtime
-    this.#envelope = new Envelope(keysOf(options), () => formatAt(archived.context.router.protocolVersion))
+    this.#envelope = new Envelope(keysOf(options))
     this.#openedAtMs = this.#runtime.wallClockMs()
   }
 

@@ -18,8 +18,7 @@ const formats = [1, 2] as const
 type Format = (typeof formats)[number]
 const firstLineOf = (format: Format) => Buffer.from(`quorate archive ${format}\n`)
 const firstLineBytes = firstLineOf(1).length
-/** A member of 0.4.0 cannot read format 2, and must be able to continue and to restore its cluster's archive. */
-export const formatAt = (protocolVersion: number): Format => (protocolVersion < 5 ? 1 : 2)
+const writtenFormat: Format = 2
 const saltBytes = 32
 const tagBytes = 16
 const checksumBytes = 4
@@ -41,12 +40,9 @@ export class Envelope {
   /** The id of the key that encrypts. It is empty if there is none. */
   readonly keyId: string
   readonly #keys: ReadonlyMap<string, Uint8Array>
-  readonly #format: () => Format
 
-  /** `format` returns the format to write. All formats are read. */
-  constructor(keys: readonly Uint8Array[], format: () => Format = () => 2) {
+  constructor(keys: readonly Uint8Array[]) {
     this.#keys = new Map(keys.map((key) => [keyIdOf(key), key]))
-    this.#format = format
     this.keyId = [...this.#keys.keys()][0] ?? ''
   }
 
@@ -57,13 +53,12 @@ export class Envelope {
   async seal(name: string, content: Uint8Array): Promise<Uint8Array> {
     const params = { [constants.BROTLI_PARAM_QUALITY]: 1 }
     const compressed = await promisify(brotliCompress)(content, { params, chunkSize: chunkSizeFor(content.length) })
-    const format = this.#format()
-    const writer = new Writer(compressed.length + 128).raw(firstLineOf(format)).text(this.keyId)
+    const writer = new Writer(compressed.length + 128).raw(firstLineOf(writtenFormat)).text(this.keyId)
     const key = this.#keys.get(this.keyId)
     if (key === undefined) writer.raw(compressed)
     else {
       const salt = randomBytes(saltBytes)
-      const cipher = createCipheriv('aes-256-gcm', objectKeyOf(key, salt, name, format), nonce)
+      const cipher = createCipheriv('aes-256-gcm', objectKeyOf(key, salt, name, writtenFormat), nonce)
       cipher.setAAD(Buffer.from(name))
       writer.raw(salt).raw(cipher.update(compressed)).raw(cipher.final()).raw(cipher.getAuthTag())
     }

@@ -24,7 +24,7 @@ export interface Sample {
 
 /** What an archiver has seen but not stored. The archive record keeps it for the next one. */
 export interface Waiting {
-  /** The last stored segment. A member of 0.4.0 goes on without updating this. */
+  /** The last stored segment. It is outdated if a member of 0.4.0 was the last to archive. */
   readonly after: number
   readonly samples: readonly Sample[]
   /** The `sinceMs` of the next sample. */

@@ -21,7 +21,6 @@ import { runtimeOf } from '../../base/runtime.js'
 import { closingSignals, linkSignals, signalOf } from '../../base/signals.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import { guardsOf } from '../../kv/guard-backend.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { SavedEntry } from '../../protocol/entries/saved-entry.js'
 import { contains, type TextRange } from '../../protocol/keys/footprint.js'
@@ -232,9 +231,6 @@ class RangeRestore {
         written += writes.length
         this.#report('writing', written)
       })
-    if (guardsOf(kv) !== undefined) return
-    // A cluster that is being upgraded from 0.4.0 has no guards, so a build may have missed some of the writes.
-    for (const view of this.#bypassed) await resetIndexes(kv, view, wait)
   }
 }
 

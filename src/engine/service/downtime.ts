@@ -17,11 +17,7 @@ import { CorruptionError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { formatDateMs, type Runtime } from '../../base/runtime.js'
 import { metaGroup } from '../../protocol/entries/command.js'
-import {
-  downtimeProtocolVersion,
-  encodeDowntimeEntry,
-  type SavedClocks,
-} from '../../protocol/entries/downtime-entry.js'
+import { encodeDowntimeEntry, type SavedClocks } from '../../protocol/entries/downtime-entry.js'
 import { OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
 import type { ServedReplica } from '../served-replica.js'
 import { proposeEntry } from '../served-replica.js'
@@ -74,7 +70,7 @@ export interface DowntimeServiceOptions {
   readonly nodeId: NodeId
   readonly runtime: Runtime
   readonly source: { readonly replicas: readonly TimedReplica[] }
-  readonly ownership: { readonly protocolVersion: number; shardsOf(group: number): readonly number[] }
+  readonly ownership: { shardsOf(group: number): readonly number[] }
   /** Absent for a local store. */
   readonly peers?: PeerClocks
   /** The data directory, for messages. */
@@ -141,27 +137,22 @@ export class DowntimeService {
 
   /** Keeps a leader from holding this node's clock of before a restart or a jump, which would confirm false downtime. */
   #announceTo(leader: NodeId): void {
-    const { runtime, ownership, peers } = this.#options
+    const { runtime, peers } = this.#options
     const offsetMs = runtime.wallClockMs() - runtime.nowMs()
     const isKnown = Math.abs(offsetMs - (this.#announced.get(leader) ?? Number.POSITIVE_INFINITY)) <= toleranceMs
-    if (isKnown || ownership.protocolVersion < downtimeProtocolVersion) return
+    if (isKnown) return
     this.#announced.set(leader, offsetMs)
     peers?.announce(leader)
   }
 
   #check(replica: TimedReplica): void {
-    const { runtime, ownership } = this.#options
+    const { runtime } = this.#options
     let leadership = this.#leaderships.get(replica)
     if (leadership?.term !== replica.term) {
       leadership = { term: replica.term, isBusy: false, refreshAtMs: 0, members: '' }
       this.#leaderships.set(replica, leadership)
     }
     if (leadership.isBusy) return
-    // Saved clocks prove that the cluster has the version, even if this node's map is older.
-    if (ownership.protocolVersion < downtimeProtocolVersion && replica.machine.clocks === null) {
-      if (replica.awaitsDowntime) replica.resume()
-      return
-    }
     const isDue =
       replica.awaitsDowntime ||
       runtime.nowMs() >= leadership.refreshAtMs ||

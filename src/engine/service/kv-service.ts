@@ -38,7 +38,7 @@ import { ReadService } from './read-service.js'
 import { ScanService } from './scan-service.js'
 import { isRestoring, lagsBehindRestore, ShardGate } from './shard-gate.js'
 import { type WatchLimits, WatchService } from './watch-service.js'
-import { type OnUnguarded, WriteService } from './write-service.js'
+import { WriteService } from './write-service.js'
 
 /** The approximate memory that a request in flight uses in addition to its payload. */
 const requestOverheadBytes = 200
@@ -58,7 +58,6 @@ export interface KvServiceOptions extends WatchLimits {
   readonly isCorrupt?: (group: number) => boolean
   /** Default: the space is unlimited. */
   readonly space?: GroupSpace | undefined
-  readonly onUnguarded?: OnUnguarded
 }
 
 export class KvService {
@@ -85,7 +84,7 @@ export class KvService {
     this.contention = new Contention(runtime)
     this.#gate = new ShardGate(ownership)
     const context = { runtime, limits, ownership, gate: this.#gate, contention: this.contention }
-    this.#writes = new WriteService(context, options.space, options.onUnguarded)
+    this.#writes = new WriteService(context, options.space)
     this.#reads = new ReadService(context)
     this.#scans = new ScanService(context, this.#reads)
     this.#watches = new WatchService(context, options)

@@ -9,6 +9,7 @@
 
 import { fromLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
+import { describeOlderPeer } from '../../base/protocol.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -21,8 +22,6 @@ import {
 } from '../../protocol/entries/command.js'
 import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../protocol/entries/commit-step.js'
 import { withLockedSums } from '../../protocol/keys/footprint.js'
-import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
-import { isCatalogName } from '../../protocol/keys/reserved-keys.js'
 import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../protocol/messages/kv-protocol.js'
 import { maxReplyBytes, noSpacePrefix, type ReplyTo } from '../../protocol/messages/replies.js'
 import type { ServedReplica, WriteReply } from '../served-replica.js'
@@ -35,17 +34,12 @@ import { QueueLengths } from './queue-lengths.js'
 import { RangeCheck } from './range-check.js'
 import type { ServiceContext } from './shard-gate.js'
 
-/** Receives the name of a view's catalog that a client without index guards may have written. */
-export type OnUnguarded = (name: string) => void
-
 export class WriteService {
   readonly #context: ServiceContext
   readonly #queueLengths: QueueLengths
   readonly #spaceGate: SpaceGate | undefined
-  readonly #onUnguarded: OnUnguarded | undefined
 
-  constructor(context: ServiceContext, space: GroupSpace | undefined, onUnguarded?: OnUnguarded) {
-    this.#onUnguarded = onUnguarded
+  constructor(context: ServiceContext, space: GroupSpace | undefined) {
     this.#context = context
     this.#queueLengths = new QueueLengths(context)
     this.#spaceGate = space && new SpaceGate(context.runtime, context.ownership, space)
@@ -54,6 +48,9 @@ export class WriteService {
   write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const { ownership, limits, runtime, gate } = this.#context
     const { commands } = checkBatch(payload, ownership.shards, limits)
+    // A client is refused when it opens, but one that was open before the upgrade would go on writing past the indexes.
+    if (!commands[0]!.respectsGuards)
+      return reply(ReplyStatus.malformed, Buffer.from(describeOlderPeer('this process')))
     if (gate.waitsForMove(replica, commands, head, () => this.write(replica, payload, head, reply))) return
     const owners = gate.ownersOf(replica, commands)
     if (owners !== null && !canApplyPartly(replica, commands, owners))
@@ -98,7 +95,6 @@ export class WriteService {
       const finish: WriteReply = (results, failure) => {
         end?.()
         endReservation?.(!results?.some((result) => result.status === CommandStatus.again && !isNoSpace(result)))
-        for (const command of commands) if (isStep(command) && !command.respectsGuards) this.#reportCatalogs(command)
         if (results === null) refuse(replica, failure!, reply)
         else this.#queueLengths.add(replica, commands, results, (all) => replyResults(replica, all, reply))
       }
@@ -108,12 +104,6 @@ export class WriteService {
     // A lease could expire while it waits behind large writes.
     if (this.#spaceGate === undefined || commands.every(isLeaseCommand)) propose(null)
     else this.#spaceGate.admit(replica, { commands, bytes: payload.length, propose })
-  }
-
-  #reportCatalogs({ shard, value }: CommandInBatch): void {
-    if (this.#context.ownership.protocolVersion < guardProtocolVersion) return
-    for (const { footprint } of partsOf(readStep(value!), shard))
-      for (const { name } of footprint.writes) if (isCatalogName(name)) this.#onUnguarded?.(name)
   }
 
   #append(replica: ServedReplica, payload: Uint8Array, commands: readonly CommandInBatch[], reply: WriteReply): void {

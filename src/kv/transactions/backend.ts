@@ -84,8 +84,6 @@ export interface AttemptReads {
 export interface Coordinator extends AttemptReads {
   /** Resolves when the function can run for the first time. Returns null if it can do so now. */
   start(): Promise<void> | null
-  /** Whether a commit may have sums. */
-  acceptsSums(): boolean
   /** Whether only a commit can check these reads, because they were made among the calls of a shared commit. */
   needsCommit?(footprint: AttemptFootprint): boolean
   /** `runMs` is how long the function took. */

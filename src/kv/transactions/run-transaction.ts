@@ -165,7 +165,7 @@ class TransactionCall<Result> {
     const run = this.#function
     if (this.#fence !== undefined) await attempt.checkFence(this.#fence)
     const result = checkFinished(await run(attempt), 'The function of the transaction')
-    await attempt.finish(!this.#hasRefusedSum && this.#coordinator.acceptsSums())
+    await attempt.finish(!this.#hasRefusedSum)
     return result
   }
 

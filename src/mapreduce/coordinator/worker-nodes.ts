@@ -13,19 +13,13 @@
 import { isDeepStrictEqual } from 'node:util'
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
-import { InvalidArgumentError, QuorateError, RefusedError } from '../../base/errors.js'
+import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { protocol } from '../../base/protocol.js'
 import { JobFailedError } from '../api/errors.js'
 import { stagesOf } from '../api/job-options.js'
 import type { PeerAddress } from '../api/runner-context.js'
 import { Method } from '../protocol/methods.js'
-import {
-  describeReply,
-  describeRequest,
-  heartbeatReply,
-  heartbeatRequest,
-  isFromLastRelease,
-} from '../protocol/task-messages.js'
+import { describeReply, describeRequest, heartbeatReply, heartbeatRequest } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
@@ -224,9 +218,6 @@ export class WorkerNodes {
         const message =
           'A client with restricted permissions cannot run jobs on the cluster: use the credentials of a node'
         node.loadError = new JobFailedError('NO_WORKERS', message, this.#options.jobId)
-      } else if (isFromLastRelease(error)) {
-        const message = `No node of this release has the job, and node ${node.id} runs an earlier one: upgrade a node that has the job`
-        node.loadError = new RefusedError('WRONG_PROTOCOL', message)
       } else if (isInvalid(error)) node.loadError = error
       else return
       node.state = 'unsuitable'

@@ -14,7 +14,6 @@ import { printableKey } from '../../base/printable.js'
 import type { KeyLike, KV, ScanOptions } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import { type Committed, manifestKey, readManifest } from './manifest.js'
-import { guardOf } from './release-guard.js'
 
 function dataPrefix(prefix: KeyLike): Uint8Array {
   return Buffer.concat([toBytes(prefix), Buffer.from('data/')])
@@ -75,9 +74,17 @@ export async function sweepGenerations(kv: KV, prefix: KeyLike, signal: AbortSig
     if (generation !== undefined) await deleteGeneration(kv, prefix, generation, signal)
 }
 
+/**
+ * 0.5.0 has stored these two keys before the blocks of an output, so that the release before it would refuse the output.
+ * They have the form of an output at `releaseGuardPrefix`, and mean nothing here.
+ */
+export const releaseGuardPrefix = 'blocks/'
+const releaseGuardNames = [`data/${'0'.repeat(32)}/`, 'manifest'].map((name) => releaseGuardPrefix + name)
+
 /** Returns the first key with the prefix that does not have the form of an output's keys. */
 export async function findForeignKey(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Uint8Array | undefined> {
-  const own = [manifestKey(prefix), ...guardOf(prefix).map(({ key }) => key)].map(toLatin1)
+  const start = toLatin1(toBytes(prefix))
+  const own = [toLatin1(manifestKey(prefix)), ...releaseGuardNames.map((name) => start + name)]
   for await (const { key, generation } of contentsOf(kv, prefix, toBytes(prefix), signal))
     if (generation === undefined && !own.includes(toLatin1(key))) return key
   return undefined

@@ -29,7 +29,6 @@ import { readManifest } from './manifest.js'
 import { OutputLock, type OutputLockOptions } from './output-lock.js'
 import { readPairBatches } from './pair-file.js'
 import { batchesOf, PairSorter, type SortedPair } from './pair-sorter.js'
-import { guardOf } from './release-guard.js'
 import type { Sink } from './sink.js'
 
 type Pair = SortedPair<Uint8Array>
@@ -163,7 +162,6 @@ export class KvSink implements Sink {
     } finally {
       sorter.close()
     }
-    for (const { key, value } of guardOf(this.#lockOptions.prefix)) await this.#put(key, value, signal)
   }
 
   /** Stores the pairs as one block, or as several if the store's `maxValueBytes` is too small for that. */

@@ -24,7 +24,7 @@ export const manifestMessage = new Message(
         bytes: integer(),
         job: text(100),
         keys: choice('text', 'bytes'),
-        /** Releases up to 0.4.0 stored one key for each pair, and cannot decode a manifest with this field. */
+        /** Releases up to 0.4.0 stored one key for each pair, and no such field. */
         layout: trailing(choice('blocks')),
       }),
     ),

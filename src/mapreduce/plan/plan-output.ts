@@ -12,9 +12,8 @@ import { printableKey } from '../../base/printable.js'
 import { retry } from '../../base/retry.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { sourceOf } from '../api/store-input.js'
-import { blockPrefix, findForeignKey } from '../output/generations.js'
+import { blockPrefix, findForeignKey, releaseGuardPrefix } from '../output/generations.js'
 import { type Committed, manifestKey, outputReplaced, readManifest } from '../output/manifest.js'
-import { guardPrefix } from '../output/release-guard.js'
 import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import type { InputPlan, RangeSplit } from './splits.js'
@@ -77,7 +76,8 @@ export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal):
   }
 }
 
-const firstKeyOfOutput = new RegExp(`^(.*?)(?:${guardPrefix})?data/[0-9a-f]{32}/`, 's')
+/** An output without pairs has only its manifest. */
+const firstKeyOfOutput = new RegExp(`^(.*?)(?:(?:${releaseGuardPrefix})?data/[0-9a-f]{32}/|manifest$)`, 's')
 
 /** Finds an output whose prefix starts with `prefix`, such as `counts/` when the caller passed `counts`. */
 async function outputBelow(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<string | undefined> {

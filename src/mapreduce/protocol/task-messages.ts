@@ -18,7 +18,6 @@
  * nodes that may read the files anyway (`SplitFiles`).
  */
 
-import { QuorateError } from '../../base/errors.js'
 import { outputFormats, recordKinds } from '../api/data-formats.js'
 import { causeLimits } from '../api/errors.js'
 import { limits } from '../api/limits.js'
@@ -65,19 +64,14 @@ export const snapshotId = text(4 * 1024 * 1024)
 /** The versions of the jobs of a chain, separated by spaces. */
 export const jobVersion = text(128 * limits.maxStages)
 
-/** `isDetailed` is always set, because a node of 0.4.0 otherwise omits the fields from `version` on. */
 /**
- * The releases differ in how they divide and read input, so a node runs tasks only for a coordinator of its own
- * `protocolVersion`. 0.4.0 sends none, and sets `isDetailed`, which nothing reads.
+ * Releases can differ in how they divide and read input, so a node runs tasks only for a coordinator of its own
+ * `protocolVersion`. The second field is always nil.
  */
 export const describeRequest = new Message(
   'describe',
-  fields({ job: jobName, isDetailed: trailing(flag), protocolVersion: trailing(integer(1)) }),
+  fields({ job: jobName, unused: trailing(flag), protocolVersion: trailing(integer(1)) }),
 )
-
-/** Whether a request was refused because it has a field that 0.4.0 does not know. */
-export const isFromLastRelease = (error: unknown): boolean =>
-  error instanceof QuorateError && error.code === 'MALFORMED'
 
 export const describeReply = new Message(
   'describe reply',

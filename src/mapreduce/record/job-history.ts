@@ -57,7 +57,7 @@ const run = fields({
   restarts: trailing(list(text(maxTextLength), 1000)),
 })
 export const runMessage = new Message('job run', run, 2000)
-/** This field is in a third key, which 0.4.0 neither writes nor reads. Without it, the job's options have the numbers. */
+/** This field is in a third key, which the records of 0.4.0 lack. Without it, the job's options have the numbers. */
 const tasks = fields({ reducers: trailing(reducerCounts) })
 export const tasksMessage = new Message('job tasks', tasks)
 export type JobHistory = Shaped<typeof history> & Shaped<typeof run> & Shaped<typeof tasks>

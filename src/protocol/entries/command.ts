@@ -76,7 +76,7 @@ export interface Command {
   readonly fence: CommandFence | undefined
   /** The requested expiry of the key, for a put or for an increment that creates the key. */
   readonly lifetime: WantedLifetime
-  /** Whether index guards refuse its puts. Those of 0.4.0 pass. A commit step says so for each put instead. */
+  /** Whether index guards refuse its puts. Only the logs of 0.4.0 and earlier have commands without it. */
   readonly respectsGuards?: boolean
 }
 

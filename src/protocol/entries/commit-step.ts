@@ -106,18 +106,17 @@ export type Step =
   /** Deletes the commit records of transactions whose parts have all been resolved. */
   | { readonly action: typeof StepAction.forget; readonly ids: readonly string[] }
 
-/** With `respectsGuards`, each put has a `viewLength`. */
-export function encodeStep(step: Step, respectsGuards = false): Uint8Array {
+export function encodeStep(step: Step): Uint8Array {
   const writer = new Writer(128).u8(StepMark.none).u8(step.action)
   switch (step.action) {
     case StepAction.prepare:
       writeTicket(writer.latin1(step.id), step.ticket)
       writeFootprint(writer.varint(step.home).varint(step.generation).varint(step.recoveryDelayMs), step.footprint, {
-        respectsGuards,
+        respectsGuards: true,
       })
       break
     case StepAction.commit:
-      writeCommit(writer, step, respectsGuards)
+      writeCommit(writer, step)
       break
     case StepAction.resolve:
       writer.latin1(step.id).u8(step.isCommitted ? 1 : 0)
@@ -133,7 +132,7 @@ export function encodeStep(step: Step, respectsGuards = false): Uint8Array {
 
 const hasFingerprint = ({ footprint }: ShardFootprint) => footprint.reads.some(({ fingerprint }) => fingerprint)
 
-function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep, respectsGuards: boolean): void {
+function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep): void {
   const isPredicted = parts.some(hasFingerprint)
   writeTicket(writer, ticket).u8(
     (prepared ? CommitFlag.prepared : 0) |
@@ -143,7 +142,7 @@ function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: Commi
   if (prepared !== null) writeNumbers(writer.latin1(prepared.id).varint(prepared.generation), prepared.shards)
   writer.varint(parts.length)
   for (const { shard, footprint } of parts)
-    writeFootprint(writer.varint(shard), footprint, { isPredicted, respectsGuards })
+    writeFootprint(writer.varint(shard), footprint, { isPredicted, respectsGuards: true })
   if (scanned === undefined) return
   writer.varint(scanned.group).varint(scanned.ranges.length)
   for (const range of scanned.ranges) writeRange(writer, range).varint(range.index)
@@ -215,6 +214,7 @@ const viewLengthFlag = 4
 /** A flag on the kind of a put: it is a sum. */
 const sumFlag = 8
 
+/** With `respectsGuards`, each put has a `viewLength`. A part that has been prepared needs none. */
 export function writeFootprint(
   writer: Writer,
   { reads, writes, ranges }: Footprint,

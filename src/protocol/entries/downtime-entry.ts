@@ -1,6 +1,6 @@
 /**
  * The log entry with which a leader saves the wall clocks of its group's members, and counts downtime against the TTLs
- * of keys (engine/service/downtime.ts). It needs protocol version 5.
+ * of keys (engine/service/downtime.ts).
  *
  * Format (docs/internals/log-entries.md): u8 10, u48 stamp, varint downtime, varint count and a varint per shard, and
  * the saved clocks.
@@ -11,8 +11,6 @@ import { readStamp, stampEntry } from './command.js'
 
 /** The first byte of this kind of entry. A batch of commands has its version in that position. */
 const downtimeEntryType = 10
-
-export const downtimeProtocolVersion = 5
 
 /** For each node, its wall clock minus the group's log time, in milliseconds. */
 export type SavedClocks = ReadonlyMap<NodeId, number>

@@ -86,13 +86,11 @@ export function readReleaseEntry(data: Uint8Array): ReleaseEntry {
 
 /**
  * The log entry that precedes a leader's first proposal, and names the writes after it (engine/machine/watch/runs.ts).
- * It needs protocol version 5.
  *
  * Format: u8 11, u48 the run's id.
  */
 const runEntryType = 11
 
-export const runProtocolVersion = 5
 /** Stands for the run of a position that a release or a cluster without runs has issued. */
 export const noRun = 0
 export const runBytes = 6

@@ -46,7 +46,7 @@ export interface MovedShard {
   readonly expiryWatermark: number
   readonly forgottenMs: number
   readonly historyUntilMs: number
-  /** The downtime that has been counted against the TTLs of its keys. It is 0 below protocol version 5. */
+  /** The downtime that has been counted against the TTLs of its keys. */
   readonly downtimeMs: number
   /** The shard's current time. */
   readonly timeMs: number

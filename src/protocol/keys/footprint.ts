@@ -48,9 +48,6 @@ export interface KeyWrite {
   readonly isSum?: boolean | undefined
 }
 
-/** The protocol version from which steps and reservations may have sums. */
-export const sumProtocolVersion = 5
-
 export const isSum = (write: Pick<KeyWrite, 'isSum'>): boolean => write.isSum === true
 
 /** Returns a footprint without its sums, which neither depend on other calls nor can be predicted by them. */

@@ -8,9 +8,6 @@
  * 2. A guard is lifted only up to a revision of the catalog, so a late request cannot lift that of a later build.
  */
 
-/** The protocol version from which replicas keep guards, and clients have their puts checked. */
-export const guardProtocolVersion = 5
-
 export interface IndexGuard {
   /** The prefix of the view. */
   readonly prefix: string

@@ -1,4 +1,4 @@
-/** The requests with which an archiver reads a group (docs/internals/archives.md). They need protocol version 4. */
+/** The requests with which an archiver reads a group (docs/internals/archives.md). */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { readFlag, readNumbers, writeNumbers } from '../entries/commit-step.js'

@@ -72,8 +72,6 @@ export const Consistency = { linearizable: 0, lease: 1, stale: 2, tracked: 3 } a
 export type Consistency = (typeof Consistency)[keyof typeof Consistency]
 const withAssent = 64
 const withExpiry = 128
-/** The protocol version from which a read can ask whether its keys expire. */
-export const expiryReadVersion = 5
 
 export interface RequestHead {
   readonly requestId: number

@@ -26,7 +26,6 @@ export const PinAction = { begin: 1, confirm: 2, renew: 3, release: 4 } as const
 
 /**
  * What pins are for: to be read, to be read and then watched from their cursor, or only to establish a point in time.
- * `point` needs protocol version 4.
  */
 export const PinPurpose = { read: 0, watch: 1, point: 2 } as const
 export type PinPurpose = (typeof PinPurpose)[keyof typeof PinPurpose]
@@ -51,7 +50,7 @@ export interface PinStep {
 export interface PinReport {
   readonly index: number
   readonly revisions: readonly (readonly [shard: number, revision: number])[]
-  /** Only for the purpose `watch`. Absent if the leader runs 0.4.0. */
+  /** Only for the purpose `watch`. */
   readonly runs?: readonly (readonly [shard: number, run: number])[]
   /** The own time of each shard in `revisions`. */
   readonly timesMs: readonly number[]

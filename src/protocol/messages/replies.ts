@@ -13,10 +13,7 @@ export type ReplyTo = (status: ReplyStatus, body: ReplyBody) => void
 export const maxReplyBytes = 4 * 1024 * 1024
 /** A client cannot fit a read's timeout to the size of its reply, and each retry on a slow link fetches another copy. */
 export const maxReadReplyBytes = 1024 * 1024
-/**
- * Begins the text of a `malformed` reply if all writes of the request were refused for lack of space. Clients
- * of 0.4.0 parse it too.
- */
+/** Begins the text of a `malformed` reply if all writes of the request were refused for lack of space. */
 export const noSpacePrefix = 'NO_SPACE: '
 export const emptyBody = new Uint8Array(0)
 /** All replies share it, because the messenger and this process's own clients copy what they keep. */

@@ -100,7 +100,6 @@ export function encodeReservation({
   writeKeys(writes.filter((write) => !write.isSum))
   writer.varint(ranges.length)
   for (const range of ranges) writeRange(writer, range)
-  // A leader of protocol version 4 accepts nothing after the ranges.
   if (writes.some(isSum)) writeKeys(writes.filter(isSum))
   return writer.view()
 }

@@ -75,7 +75,7 @@ export interface WatchRequest {
   readonly reader?: number | undefined
   /** The response must follow the transactions that are prepared in the ranges, because they may have committed. */
   readonly isSync?: boolean
-  /** What the history must contain. With this list, even an empty one, the response names runs. Needs protocol 5. */
+  /** What the history must contain. With this list, even an empty one, the response names runs. */
   readonly claims?: readonly RunClaim[] | undefined
 }
 

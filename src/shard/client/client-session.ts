@@ -103,14 +103,13 @@ export class ClientSession {
   }
 
   /** Encodes writes with the same group and session start as a batch of commands. From now on they may be applied. */
-  encode(writer: Writer, writes: readonly WriteOperation[], respectsGuards = false): void {
+  encode(writer: Writer, writes: readonly WriteOperation[]): void {
     const { group, sessionStart } = writes[0]!
     const lowWater = this.#pendingIn(group).lowest ?? this.#nextSequence
     writeBatchHeader(writer, { session: this.#id, sessionStart, lowWater }, writes.length)
     for (const write of writes) {
       write.uncertain = true
       write.copies++
-      write.respectsGuards = respectsGuards
       writeCommand(writer, write, lowWater)
     }
   }

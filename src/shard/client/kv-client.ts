@@ -67,11 +67,9 @@ import { notShared } from '../../kv/transactions/backend.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
 import { runUpdate } from '../../kv/transactions/run-update.js'
 import { CommandType, encodeLeaseAction, metaShard } from '../../protocol/entries/command.js'
-import { runProtocolVersion } from '../../protocol/entries/history-entries.js'
 import { encodeInteger } from '../../protocol/entries/integer.js'
 import { readStepResults, type Step, StepKind, type StepResult } from '../../protocol/entries/transaction.js'
 import type { TransactionRecovery } from '../../protocol/entries/unfinished-transactions.js'
-import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import { withQueueLength } from '../../protocol/keys/lock-entries.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
 import type { ReadResult } from '../../protocol/messages/kv-protocol.js'
@@ -131,7 +129,6 @@ export class KvClient implements Store, Partitioned {
       runtime,
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
-      hasRuns: () => router.protocolVersion >= runProtocolVersion,
       poll: (group, request, signal) => this.#reads.poll(group, request, signal),
       checkPermission: (range) => this.#checkPermission(range),
     })
@@ -314,8 +311,8 @@ export class KvClient implements Store, Partitioned {
     return { runtime, requestTimeoutMs, share }
   }
 
-  get [guardBackend](): GuardBackend | undefined {
-    return this.#options.router.protocolVersion >= guardProtocolVersion ? this.#writes.changeGuard : undefined
+  get [guardBackend](): GuardBackend {
+    return this.#writes.changeGuard
   }
 
   async #transaction<Result>(

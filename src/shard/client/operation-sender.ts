@@ -18,7 +18,6 @@ import type { NodeId } from '../../base/node-id.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import { CommandType } from '../../protocol/entries/command.js'
-import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import { Consistency, type ReadResult, RequestKind } from '../../protocol/messages/kv-protocol.js'
 import { reservationPollMs } from '../../protocol/messages/transaction-protocol.js'
 import type { ClientContext } from './client-context.js'
@@ -328,12 +327,7 @@ export class OperationSender {
     )
     const writer = this.#writer
     writer.reset()
-    if (kind === RequestKind.write)
-      this.#session.encode(
-        writer,
-        operations as readonly WriteOperation[],
-        this.#options.router.protocolVersion >= guardProtocolVersion,
-      )
+    if (kind === RequestKind.write) this.#session.encode(writer, operations as readonly WriteOperation[])
     else writeQuery(writer, kind as QueryKind, operations)
     channel.send(target, { requestId, kind, consistency, group: route.group }, writer.view())
     // The writer is reused, so one very large request would otherwise occupy memory until the client closes.

@@ -78,7 +78,7 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
-  respectsGuards = false
+  readonly respectsGuards = true
   sequence = 0
   /** The session start with which the write was first sent, and is always resent. It is 0 before the first send. */
   sessionStart = 0

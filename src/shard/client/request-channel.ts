@@ -11,7 +11,6 @@ import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
 import {
   Consistency,
-  expiryReadVersion,
   type ReplyStatus,
   type RequestHead,
   RequestKind,
@@ -116,8 +115,8 @@ export class DirectChannel implements RequestChannel {
   }
 
   send(target: NodeId, { requestId, kind, consistency, group }: RequestHead, payload: Uint8Array): void {
-    const { local, router } = this.#options
-    const asksExpiry = kind === RequestKind.read && router.protocolVersion >= expiryReadVersion
+    const { local } = this.#options
+    const asksExpiry = kind === RequestKind.read
     const head = { requestId, kind, consistency, group, asksExpiry }
     if (target === local?.nodeId) {
       // The service retains the bytes after this call, so it needs a copy.

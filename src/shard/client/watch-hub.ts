@@ -22,8 +22,6 @@ export interface WatchSource {
   readonly runtime: Runtime
   readonly shards: () => number
   readonly groupOf: (shard: number) => number
-  /** Whether the cluster's protocol version has runs. Default: false. */
-  readonly hasRuns?: () => boolean
   /**
    * Polls a group, with as many retries as necessary. Rejects with HistoryMissingError, the signal's reason,
    * ClosedError or OverloadedError.
@@ -220,8 +218,8 @@ export class WatchHub implements WatchGroupHost {
 
   /** Sends the part of the range list that the node lacks with each poll, and repeats until the node has all of it. */
   async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
-    // A claim is sent whatever the map says. Its run proves the version, unless the cluster has been reverted.
-    const claims = request.claims?.length || this.source.hasRuns?.() ? (request.claims ?? []) : undefined
+    // With a list of claims, even an empty one, the response names runs.
+    const { claims = [] } = request
     for (let target = node; ;) {
       const list = this.#list
       const { ranges, progressByNode } = list

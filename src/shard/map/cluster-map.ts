@@ -24,7 +24,6 @@ import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
 import { metaGroup } from '../../protocol/entries/command.js'
-import { guardProtocolVersion } from '../../protocol/keys/index-guards.js'
 import type { InitialRestore } from '../../protocol/messages/ownership.js'
 import type { Address } from '../../transport/transport.js'
 
@@ -221,7 +220,7 @@ export function withVersionAtLeast(map: ClusterMap, version = protocol.oldest): 
 
 /** Returns the first map of a cluster that begins at a protocol version. */
 export function beginningAt(map: ClusterMap, version: number): ClusterMap {
-  return { ...withVersionAtLeast(map, version), ...(version >= guardProtocolVersion && { hasGuardedIndexes: true }) }
+  return { ...withVersionAtLeast(map, version), hasGuardedIndexes: true }
 }
 
 /** Whether shards may move to a group: it is a data group that has started and is not closing. */

@@ -455,7 +455,7 @@ export class Messenger implements MessengerFace {
   #deliver(peer: Peer, channel: number, body: Uint8Array, isBorrowed = false): void {
     const handler = this.#handlers[channel]
     if (handler === undefined) return this.#unknownChannel(peer, channel)
-    // Only Raft messages show an older member: clients and joining nodes of 0.4.0 put version 1 into their frames too.
+    // Only Raft messages show an older member: clients and joining nodes send the oldest version of their own release.
     if (channel !== Channel.raft || peer.protocolVersion >= protocol.oldest)
       return handler(peer.sender, body, isBorrowed)
     this.counters.wrongProtocol++

@@ -43,7 +43,7 @@ export interface IndexRecord extends IndexKind {
   readonly functions?: Readonly<Record<string, Verdict>> | undefined
   /** The digest of the function that last began to build or repair it. That stops the builds of all others. */
   readonly builder?: string | undefined
-  /** A process of 0.4.0 that lacks such an index makes it fail, where it would otherwise be refused. */
+  /** Only 0.3.0 and 0.4.0 have set it. It changes nothing, and a build removes it. */
   readonly isProvisional?: true | undefined
   /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */
   readonly failure?: string | undefined

@@ -1,6 +1,6 @@
 /**
- * Does for a write what needs no call by the application: it builds the indexes of an empty view, and guards those that
- * a process of 0.4.0 has created.
+ * Does for a write what needs no call by the application: it builds the indexes of an empty view, and guards those whose
+ * stored records have no guard.
  *
  * Invariant: it works outside the write's transaction, which must run again if it has read the catalog before.
  */

@@ -500,6 +500,7 @@ function putsBatch(sequence: number, keys: readonly string[], value: string): Ui
       key,
       shard,
       value: Buffer.from(value),
+      respectsGuards: true,
       ...conditions,
     }
     writeCommand(writer, command, sequence * keys.length)

@@ -236,6 +236,7 @@ export function putBatch(sequence: number, key: string, value: string): Uint8Arr
       key: bytes,
       value: Buffer.from(value),
       shard: shardOf(bytes, testShards),
+      respectsGuards: true,
       ifVersion: undefined,
       ifRevision: undefined,
       fence: undefined,

@@ -82,10 +82,6 @@ export class ShopMachine {
     return this.#child !== undefined && isRunning(this.#child)
   }
 
-  get isUpgraded(): boolean {
-    return this.#program === currentShop
-  }
-
   /** Starts a shop, by default the current one, and waits for nothing but its readiness probe. */
   async start(variables: NodeJS.ProcessEnv, program = currentShop): Promise<void> {
     this.#program = program

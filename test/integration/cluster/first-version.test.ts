@@ -6,7 +6,7 @@ import { Seams } from '../../../sim/nodes/seams.js'
 import { packageFileUrl } from '../../../src/base/package-files.js'
 import { protocol } from '../../../src/base/protocol.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
-import { fromKv, type MemberOptions, type Node, type Transaction, toArray } from '../../../src/index.js'
+import { fromKv, type MemberOptions, type Node, type Refusal, toArray } from '../../../src/index.js'
 import { describeReleases } from '../../../src/status/cluster-status.js'
 import { toMetrics } from '../../../src/status/metrics.js'
 import { toPage } from '../../../src/status/page.js'
@@ -117,7 +117,10 @@ describe('the first protocol version of a cluster', () => {
       const old = await releasedBuild(this, releaseCommits[lastRelease])
       await withMembers(ids, async (start) => {
         const nodes = await Promise.all(ids.map((id) => start(id, id === oldId ? old : currentBuild, inThisThread)))
+        const refusals: Refusal[] = []
+        for (const node of nodes) node.on('refused', (refusal) => refusals.push(refusal))
         for (const node of nodes) await useAllFeatures(node)
+        expect(refusals.filter(({ reason }) => reason === 'wrong-protocol')).to.deep.equal([])
         const b = nodes[1]!
         const status = await b.clusterStatus(patient)
         expect(status.protocolVersion).to.equal(protocol.oldest)
@@ -132,24 +135,6 @@ describe('the first protocol version of a cluster', () => {
           .and.include(`uses protocol version ${protocol.oldest}.`)
       })
     })
-
-  it('makes sums read and write while a member runs the last release', async function () {
-    const old = await releasedBuild(this, releaseCommits[lastRelease])
-    await withMembers(ids, async (start) => {
-      const [a, b] = await Promise.all(ids.map((id) => start(id, id === 'c' ? old : currentBuild, inThisThread)))
-      let runs = 0
-      const add = async (tx: Transaction) => {
-        runs++
-        tx.sum('counter', 2)
-      }
-      await Promise.all([a!, b!].flatMap(({ kv }) => Array.from({ length: 10 }, () => kv.transaction(add, patient))))
-      expect([String((await a!.kv.get('counter'))!.value), a!.status().protocolVersion]).to.deep.equal([
-        '40',
-        protocol.oldest,
-      ])
-      expect(runs).to.be.above(20)
-    })
-  })
 
   it('is described with a line for each release', () => {
     const nodes = ids.map((id) => ({ id, status: { release: id === 'b' ? '9.0.0' : '8.0.0' } }))

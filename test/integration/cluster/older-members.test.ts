@@ -17,7 +17,7 @@ describe('a process of a release that is too old', () => {
   let older: Build
   let last: Build
   before(async function () {
-    older = await releasedBuild(this, releaseCommits['0.3.0'])
+    older = await releasedBuild(this, releaseCommits['0.4.0'])
     last = await releasedBuild(this, releaseCommits[lastRelease])
   })
 
@@ -37,7 +37,7 @@ describe('a process of a release that is too old', () => {
     ProxiedCluster.run([...ids, 'd'], async (cluster) => {
       const [, b] = await startOlder(cluster)
       await cluster.stop('a')
-      const step = /Stop all its members, and then start them with this release.* run quorate 0\.4\.0 here .*: a, b, c$/
+      const step = /Stop all its members, and then start them with this release.* run quorate 0\.5\.0 here .*: a, b, c$/
       for (const thread of [false, true]) {
         const error = await failureOf(start(cluster, 'a', currentBuild, { thread }))
         expect(error).to.be.instanceOf(RefusedError)
@@ -65,9 +65,9 @@ describe('a process of a release that is too old', () => {
 
       const late = await start(cluster, 'c', older)
       await until(() => late.status().failure !== null)
-      expectRefusal(late.status().failure, /start a release that supports version 4/)
+      expectRefusal(late.status().failure, /start a release that supports version 5/)
       await cluster.stop('c')
-      const step = /stop it, and start it with 0\.4\.0 or later/
+      const step = /stop it, and start it with 0\.5\.0 or later/
       const seeds = [cluster.addressOf('a')]
       expectRefusal(await failureOf(cluster.openClient({}, older, { seeds })), step)
       expectRefusal(await failureOf(start(cluster, 'd', older, { bootstrap: undefined, seeds })), step)
@@ -90,7 +90,7 @@ describe('a process of a release that is too old', () => {
       const [b] = await Promise.all(['b', 'c'].map((id) => start(cluster, id, older)))
       await b!.kv.put('key', 'changed', patient)
       await until(() =>
-        details.some((text) => /node [bc] uses a protocol from before quorate 0\.4\.0: stop it/.test(text)),
+        details.some((text) => /node [bc] uses a protocol from before quorate 0\.5\.0: stop it/.test(text)),
       )
       expect(terms()).to.deep.equal(before)
       expect(String((await a.kv.get('key', { consistency: 'stale' }))?.value)).to.equal('stored')
@@ -118,12 +118,28 @@ describe('a process of a release that is too old', () => {
       expect(await read(await start(cluster, 'a', currentBuild))).to.equal('stored')
     }))
 
+  it('cannot write as a client that has stayed open throughout the upgrades', () =>
+    ProxiedCluster.run(['a'], async (cluster) => {
+      await (await start(cluster, 'a', last)).ready(patient)
+      const [olderClient, lastClient] = [await cluster.openClient({}, older), await cluster.openClient({}, last)]
+      await olderClient.kv.put('key', 'stored', patient)
+      await cluster.stop('a')
+      const a = await start(cluster, 'a', currentBuild)
+      await lastClient.kv.put('other', 'stored', patient)
+      for (const write of [
+        () => olderClient.kv.put('key', 'changed', patient),
+        () => olderClient.kv.transaction((tx) => tx.put('key', 'changed'), patient),
+      ])
+        expect(await failureOf(write())).to.match(/stop it, and start it with 0\.5\.0 or later/)
+      expect(await read(a)).to.equal('stored')
+    }))
+
   for (const olderId of ['a', 'c'])
     it(`is named as the initial member ${olderId} that a new cluster waits for`, () =>
       ProxiedCluster.run(ids, async (cluster) => {
         const buildOf = (id: string) => (id === olderId ? older : currentBuild)
         const nodes = await Promise.all(ids.map((id) => start(cluster, id, buildOf(id))))
-        const reason = `node ${olderId} uses a protocol from before quorate 0.4.0: stop it`
+        const reason = `node ${olderId} uses a protocol from before quorate 0.5.0: stop it`
         await until(() => nodes[1]!.status().problems.join().includes(reason))
         expect(nodes.map((node) => node.status().state)).to.deep.equal(ids.map(() => 'founding'))
 

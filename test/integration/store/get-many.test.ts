@@ -9,9 +9,6 @@ import { ClusterSnapshots } from '../../../src/shard/client/pins/cluster-snapsho
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
-import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { releaseCommits, releasedBuild } from '../../support/released-build.js'
-import { usualThreadMode } from '../../support/thread-mode.js'
 
 const keysOf = (prefix: string, length = 20) => Array.from({ length }, (_, at) => `${prefix}${at}`)
 const versionsOf = (entries: (KeyValue | undefined)[]) => [...new Set(entries.map((entry) => entry?.version))]
@@ -137,19 +134,6 @@ describe('getMany', () => {
 
   it('ends in the same way for a client that may only read a prefix', () =>
     expectProgress(kv, reader.kv, keysOf('tenant/')))
-
-  it('ends in the same way with members of 0.4.0', async function () {
-    const build = await releasedBuild(this, releaseCommits['0.4.0'])
-    await withTempDirectory(async (location) => {
-      const address = `127.0.0.1:${(await freePorts(1))[0]}`
-      const bootstrap = { nodes: [{ id: 'old', address }], groups: 2 }
-      const transport = build.tcp({ listen: address })
-      await using member = await build.openNode({ id: 'old', location, bootstrap, transport, ...usualThreadMode })
-      await member.ready()
-      await using client = await cluster.openClient({ seeds: [address] })
-      await expectProgress(member.kv, client.kv, keysOf('old/'))
-    })
-  })
 
   it('sees whole transactions while they run beside it', async () => {
     const keys = keysOf('running/')

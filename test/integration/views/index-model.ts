@@ -32,9 +32,6 @@ export class IndexModel {
   variant: Variant = 'first'
   /** What builds have found about each function. One that is `due` must be checked again. */
   readonly #verdicts = new Map<Variant, 'agrees' | 'due' | 'differs'>()
-  /** Whether 0.4.0 has created `handle` in passing, and nobody has built it since. */
-  isProvisional = false
-  hasCatalog = false
 
   get isAnyReady(): boolean {
     return fields.some((field) => this.states[field] === 'ready')
@@ -108,7 +105,6 @@ export class IndexModel {
     const building = this.unbuilt(process)
     if (building.includes('handle') && this.states.handle === 'failed')
       this.#adopt(process.variant, this.isRefused(process.variant) ? 'differs' : 'due')
-    this.hasCatalog = true
     return building
   }
 
@@ -128,7 +124,6 @@ export class IndexModel {
     for (const field of this.declared(process)) this.states[field] = 'ready'
     if (process.release === 0) return 'ok'
     this.#adopt(process.variant, this.#verdicts.has(process.variant) ? undefined : 'due')
-    this.isProvisional = false
     return 'ok'
   }
 
@@ -136,13 +131,11 @@ export class IndexModel {
     this.states.handle = 'absent'
     this.variant = 'first'
     this.#verdicts.clear()
-    this.isProvisional = false
   }
 
   erase(): void {
     this.data.clear()
     this.states.email = 'absent'
-    this.hasCatalog = false
     this.dropHandle()
   }
 }

@@ -1,7 +1,7 @@
 /**
- * Releases of an application on whole nodes in simulated time, beside real processes of 0.4.0. Writes with and without
- * indexes, builds, changed functions, shard moves, restores and the upgrade come in random orders. A model
- * (index-model.ts) predicts every refusal, and after each step a built index must agree with the data.
+ * Releases of an application on whole nodes in simulated time, beside real processes of quorate's last release. Writes
+ * with and without indexes, builds, changed functions, shard moves, restores and the upgrade come in random orders. A
+ * model (index-model.ts) predicts every refusal, and after each step a built index must agree with the data.
  */
 import { expect } from 'chai'
 import { z } from 'zod'
@@ -13,7 +13,7 @@ import { uniquePositionOf } from '../../../src/view/indexes/index-function.js'
 import { baseOf, rootOf } from '../../../src/view/indexes/index-layout.js'
 import { listIndexes, resetIndexes } from '../../../src/view/indexes/stored-indexes.js'
 import { fc } from '../../support/fast-check.js'
-import { type Build, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { type Build, lastRelease, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { sized } from '../../support/thorough.js'
 import { type Field, fields, IndexModel, indexKeyOf, type Process, type User, variants } from './index-model.js'
 import { collect, keysOf, outcomeOf } from './support.js'
@@ -114,29 +114,22 @@ class Application {
   }
 
   /** A process with another function writes only once its build has been refused, or has adopted the index. */
-  async write(planned: Step): Promise<void> {
+  async write(planned: Step, kv = this.#kv): Promise<void> {
     const step = this.model.isUnnoticed(planned.variant) ? { ...planned, variant: this.model.variant } : planned
     const allowed = this.model.prepareWrite(step, step.key, step.user)
     const name = step.release === 1 && this.model.isRefused(step.variant) ? 'write of a refused function' : 'write'
-    this.#apply(step, await this.#expect(name, this.#send(step), ...allowed))
+    this.#apply(step, await this.#expect(name, this.#send(step, kv), ...allowed))
   }
 
-  get #isGuarded(): boolean {
-    return this.#cluster.isUpgraded && this.model.isAnyReady
-  }
-
-  async plain(step: Step): Promise<void> {
+  async plain(step: Step, kv = this.#kv): Promise<void> {
     const name = step.user === null ? 'delete' : step.how
-    const expected = step.user !== null && this.#isGuarded ? 'INDEX_MISMATCH' : 'ok'
-    const outcome = await this.#expect(name, this.#sendPlain(step), expected)
-    this.#apply(step, outcome)
-    if (outcome === 'ok' && step.user !== null && this.model.isAnyReady)
-      await this.#repair(step, 'a put before the upgrade')
+    const expected = step.user !== null && this.model.isAnyReady ? 'INDEX_MISMATCH' : 'ok'
+    this.#apply(step, await this.#expect(name, this.#sendPlain(step, kv), expected))
   }
 
   async increment(): Promise<void> {
     const key = `${prefix}last id`
-    await this.#expect('increment', this.#kv.increment(key), this.#isGuarded ? 'INDEX_MISMATCH' : 'ok')
+    await this.#expect('increment', this.#kv.increment(key), this.model.isAnyReady ? 'INDEX_MISMATCH' : 'ok')
     await this.#kv.delete(key)
   }
 
@@ -155,37 +148,19 @@ class Application {
     return (await Promise.all([...this.model.data].map(isListed))).includes(false)
   }
 
-  async #build(name: string, process: Process, repair: boolean): Promise<string> {
-    const expected = this.model.build(process, repair, await this.#missesEntry(process))
-    return this.#expect(name, this.#view(process).buildIndexes({ repair }), expected)
-  }
-
-  /** Repairs the indexes after a put has passed them. If it has made a duplicate, that is deleted for a second repair. */
-  async #repair({ key }: Step, cause: string): Promise<void> {
-    const process = { ...this.#owner, release: this.model.states.handle === 'ready' ? 1 : 0 } as const
-    const repair = () => this.#build(`repair after ${cause}`, process, true)
-    if ((await repair()) === 'ok') return
-    await this.#checkStates()
-    for (const each of [key, ...this.model.data.keys()]) {
-      if (!fields.some((field) => this.model.hasDuplicates(field))) break
-      await this.#kv.delete(prefix + each)
-      this.model.data.delete(each)
-    }
-    await repair()
-  }
-
-  async build(step: Step): Promise<void> {
+  async build(step: Step, kv = this.#kv): Promise<void> {
     const { model } = this
     const isOther = step.release === 1 && model.states.handle === 'ready' && step.variant !== model.variant
     const name = `${step.flag ? 'repair' : 'build'}${isOther && model.data.size > 0 ? ` with ${step.variant}` : ''}`
-    await this.#build(name, step, step.flag)
+    const expected = model.build(step, step.flag, await this.#missesEntry(step))
+    await this.#expect(name, this.#view(step, kv).buildIndexes({ repair: step.flag }), expected)
   }
 
-  /** Two builds run beside a write. Before the upgrade, nothing would stop a plain one. */
+  /** Two builds run beside a write. */
   async race(planned: Step): Promise<void> {
     const { model } = this
     const step = { ...planned, variant: model.variant }
-    const isPlain = step.flag && this.#cluster.isUpgraded
+    const isPlain = step.flag
     const building = model.begin(this.#owner)
     const builds = Promise.all([0, 1].map(() => outcomeOf(this.#view(this.#owner).buildIndexes())))
     const refusals = isPlain ? [] : ['NOT_UNIQUE', 'INDEX_NOT_READY']
@@ -242,49 +217,21 @@ class Application {
 
   /** These keys are spread over the shards. */
   async #checkGuards(event: string): Promise<void> {
-    if (!this.#isGuarded) return
+    if (!this.model.isAnyReady) return
     for (const key of 'abcdefgh')
       await this.#expect(`put after ${event}`, this.#kv.put(prefix + key, '{}'), 'INDEX_MISMATCH')
   }
 
-  /** 0.4.0 creates the indexes of an empty view, or maintains built ones. It knows nothing of changed functions. */
-  async 'old write'(planned: Step): Promise<void> {
-    const { model } = this
-    const step = { ...planned, variant: 'first' } as const
-    const isFirst = !model.hasCatalog && model.data.size === 0
-    if (!isFirst && (model.unbuilt(step).length > 0 || model.variant === 'changed')) return this.write(planned)
-    const lacksIndex = step.release === 0 && model.states.handle === 'ready'
-    const isTaken = step.user !== null && model.taken(step, step.key, step.user).length > 0
-    const expected = lacksIndex && !model.isProvisional ? 'INDEX_MISMATCH' : isTaken ? 'NOT_UNIQUE' : 'ok'
-    const write = this.#cluster.withOldClient(({ kv }) => this.#send(step, kv))
-    const outcome = await this.#expect('write of 0.4.0', write, expected)
-    this.#apply(step, outcome)
-    if (isFirst) await this.#onCreatedByOld(step, step.release === 1)
-    else if (lacksIndex && outcome === 'ok') model.states.handle = 'failed'
+  'old write'(step: Step): Promise<void> {
+    return this.#cluster.withOldClient(({ kv }) => this.write(step, kv))
   }
 
-  async 'old build'(planned: Step): Promise<void> {
-    const { model } = this
-    const step = { ...planned, variant: 'first' } as const
-    if (model.hasCatalog || fields.some((field) => model.hasDuplicates(field))) return this.build(planned)
-    const build = this.#cluster.withOldClient(({ kv }) => this.#view(step, kv).buildIndexes())
-    await this.#expect('build of 0.4.0', build, 'ok')
-    await this.#onCreatedByOld(step, false)
+  'old build'(step: Step): Promise<void> {
+    return this.#cluster.withOldClient(({ kv }) => this.build(step, kv))
   }
 
-  /** An upgraded cluster guards these indexes in the background. */
-  async #onCreatedByOld(process: Process, isProvisional: boolean): Promise<void> {
-    for (const field of this.model.declared(process)) this.model.states[field] = 'ready'
-    Object.assign(this.model, { hasCatalog: true, isProvisional })
-    const isGuarded = async () => (await this.#records()).every((record) => record.isGuarded)
-    if (this.#cluster.isUpgraded) await this.#cluster.until(isGuarded)
-    await this.#checkGuards('a build of 0.4.0')
-  }
-
-  async 'old plain'(step: Step): Promise<void> {
-    const write = this.#cluster.withOldClient(({ kv }) => this.#sendPlain(step, kv))
-    this.#apply(step, await this.#expect('plain write of 0.4.0', write, 'ok'))
-    if (step.user !== null && this.model.isAnyReady) await this.#repair(step, 'a put of 0.4.0')
+  'old plain'(step: Step): Promise<void> {
+    return this.#cluster.withOldClient(({ kv }) => this.plain(step, kv))
   }
 
   async #checkStates(): Promise<void> {
@@ -384,7 +331,7 @@ const tours: Record<string, { isUpgraded: boolean; steps: Step[]; reaches: strin
     steps: [by('move', 0), by('write', 1), by('move', 0, { flag: true }), by('restore', 0), by('write', 2)],
     reaches: ['put after move: INDEX_MISMATCH', 'put after restore: INDEX_MISMATCH'],
   },
-  'an upgrade from 0.4.0': {
+  'an upgrade from the last release': {
     isUpgraded: false,
     steps: [
       ...[by('old write', 1), by('plain', 2, { key: 'b' }), by('restore', 0), by('upgrade', 0), by('old write', 3)],
@@ -393,18 +340,17 @@ const tours: Record<string, { isUpgraded: boolean; steps: Step[]; reaches: strin
       ...[by('destroy', 0), by('old write', 1), by('write', 2), by('plain', 3)],
     ],
     reaches: [
-      ...['put after upgrade: INDEX_MISMATCH', 'put: INDEX_MISMATCH', 'write of 0.4.0: INDEX_MISMATCH'],
-      ...['repair after a put of 0.4.0: ok', 'repair after a put of 0.4.0: NOT_UNIQUE'],
-      ...['repair after a put before the upgrade: ok', 'put after a build of 0.4.0: INDEX_MISMATCH'],
+      ...['put after restore: INDEX_MISMATCH', 'put after upgrade: INDEX_MISMATCH', 'put: INDEX_MISMATCH'],
+      ...['transaction: INDEX_MISMATCH', 'write: ok', 'write: INDEX_MISMATCH', 'build: ok'],
     ],
   },
 }
 
-describe('releases of an application beside 0.4.0', () => {
+describe('releases of an application beside the last release of quorate', () => {
   let old: Build
   before(async function () {
     this.timeout(120_000)
-    old = await releasedBuild(this, releaseCommits['0.4.0'])
+    old = await releasedBuild(this, releaseCommits[lastRelease])
   })
 
   for (const [name, { isUpgraded, steps, reaches }] of Object.entries(tours))

@@ -47,7 +47,7 @@ export function storedEntries(kv: Store, prefix: string): Promise<Uint8Array[]> 
   return collect(kv.keys({ prefix: `quorate/index/${prefix}\0`, gt: `quorate/index/${prefix}\0` }))
 }
 
-/** Makes plain writes to an indexed view, as a process of 0.4.0 can. */
+/** Makes plain writes to an indexed view, as the releases before 0.5.0 could. */
 export async function bypassing(kv: Store, prefix: string, write: () => Promise<unknown>): Promise<void> {
   const guard = { prefix: Buffer.from(prefix).toString('latin1'), revision: 0 }
   await guardsOf(kv)!({ ...guard, revision: Number.MAX_SAFE_INTEGER }, false, {})

@@ -1,19 +1,15 @@
 /**
- * A cluster in simulated time that may begin with a real member of 0.4.0, and so below the protocol version of guards.
- * It can be upgraded, can move shards, and can be replaced by a restore of its backup.
+ * A cluster in simulated time that may begin with a real member of the last release. It can be upgraded, can move
+ * shards, and can be replaced by a restore of its backup.
  */
 import { Writable } from 'node:stream'
-import { Seams } from '../../../sim/nodes/seams.js'
 import type { Node } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/guard-backend.js'
-import { Router } from '../../../src/shard/router.js'
 import type { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { memoryDatabases } from '../../support/memory-database.js'
 import { type Build, currentBuild } from '../../support/released-build.js'
 
 const ids = ['a', 'b']
-const waitLimitMs = 30_000
 
 export class UpgradedCluster {
   /** A client of this build. A restore replaces it. */
@@ -65,29 +61,17 @@ export class UpgradedCluster {
     return openNode({ role: 'client', seeds: ids, transport, runtime: this.#newProcess() })
   }
 
-  /** Runs a function in a new client of 0.4.0. */
+  /** Runs a function in a new client of the last release. */
   async withOldClient<Result>(run: (client: Node) => Promise<Result>): Promise<Result> {
     await using client = await this.#openClient(this.#old)
     return await run(client)
   }
 
-  /** Restarts the member of 0.4.0 with this build, and waits until the cluster has guarded its indexes. */
+  /** Restarts the member of the last release with this build. */
   async upgrade(): Promise<void> {
     await this.#members.get('b')!.close()
     await this.#start('b', currentBuild)
-    // Only the cluster map says so, and no public call shows that field.
-    const seams = new Seams()
-    seams.replaceGetter(Router, 'protocolVersion', ({ map }, version) => {
-      this.isUpgraded ||= map.hasGuardedIndexes === true
-      return version
-    })
-    await this.until(() => guardsOf(this.client.kv) !== undefined && this.isUpgraded).finally(() => seams.remove())
-  }
-
-  async until(condition: () => boolean | Promise<boolean>): Promise<void> {
-    const endMs = this.#runtime.nowMs() + waitLimitMs
-    for (; !(await condition()); await this.#runtime.sleep(20))
-      if (this.#runtime.nowMs() > endMs) throw new Error(`This does not become true: ${condition}`)
+    this.isUpgraded = true
   }
 
   /** Moves every shard to one group. */

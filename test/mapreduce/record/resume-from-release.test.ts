@@ -1,4 +1,4 @@
-/** Tests that the tasks of one run never come from both this build and a real build of the last release. */
+/** Tests that the tasks of one run never come from builds of two protocol versions, and that old runs are resumed. */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { mkdir, readFile, realpath, writeFile } from 'node:fs/promises'
@@ -13,40 +13,37 @@ import { start } from '../../command/support.js'
 import { endOf } from '../../support/child.js'
 import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
-import { lastRelease, type ReleasedBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { useNextRelease } from '../../support/releases.js'
 import { clusterId, fastTiming, RunnerCluster } from '../support/cluster.js'
 import { writeTownsJob } from '../support/towns-job.js'
 
 const rows = Array.from({ length: 300 }, (_, id) => ({ id, town: `town ${id % 3}` }))
 const csv = `# exported\nid,town\n${rows.map(({ id, town }) => `${id},"${town}"\n`).join('')}`
 
-type Nodes = Record<'old' | 'current', JobRunner>
+type Nodes = Record<'other' | 'current', JobRunner>
 
-describe('a job beside the last release', () => {
-  let old: ReleasedBuild
-  before(async function () {
-    this.timeout(120_000)
-    old = await releasedBuild(this, releaseCommits[lastRelease])
-  })
+describe('a job beside another release', () => {
+  const next = useNextRelease()
 
   const counts = [0, 1, 2].map((town) => [`town ${town}`, 100])
 
   /** Runs a test with a node of each build. Only the members are peers, and so run tasks. */
   async function withNodes(
     members: () => string[],
-    test: (nodes: Nodes & { input: JobInput; closeOld(): Promise<void> }) => Promise<void>,
+    test: (nodes: Nodes & { input: JobInput; closeOther(): Promise<void> }) => Promise<void>,
   ) {
     const nodes = {} as Nodes
     const peers = () => members().map((id) => ({ id, address: id }))
     const cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs, peers }) })
     const jobs = await writeTownsJob(cluster.directory)
-    const [nodeId, runtime, path] = ['old', systemRuntime, join(cluster.directory, 'towns.csv')]
+    const [nodeId, runtime, path] = ['other', systemRuntime, join(cluster.directory, 'towns.csv')]
     const messenger = new Messenger({ transport: cluster.network.transport(nodeId), runtime, clusterId, nodeId })
     await Promise.all([writeFile(path, csv), messenger.open()])
-    const released = await old.load<{ JobRunner: typeof JobRunner }>('mapreduce/index.js')
+    const released = (await next.load('mapreduce/runner.js')) as { JobRunner: typeof JobRunner }
     const kv = new ModelKV({ runtime, store: cluster.store })
-    const temporaryFolder = join(cluster.directory, 'old')
-    nodes.old = new released.JobRunner({
+    const temporaryFolder = join(cluster.directory, 'other')
+    nodes.other = new released.JobRunner({
       messenger,
       kv,
       nodeId,
@@ -57,24 +54,24 @@ describe('a job beside the last release', () => {
       peers,
     })
     nodes.current = (await cluster.add('current')).runner
-    const closeOld = () => nodes.old.close().then(() => messenger.close())
+    const closeOther = () => nodes.other.close().then(() => messenger.close())
     try {
       await kv.put('in/towns.csv', csv)
-      await test({ ...nodes, input: fromFiles(path), closeOld })
+      await test({ ...nodes, input: fromFiles(path), closeOther })
     } finally {
-      await closeOld()
+      await closeOther()
       await cluster.close()
     }
   }
 
   it('starts over when a node of this build takes it over', () => {
-    let members = ['old']
+    let members = ['other']
     return withNodes(
       () => members,
-      async ({ old, current, input, closeOld }) => {
-        const job = old.run({ job: 'towns', input, output: toArray(), splitBytes: 100, detached: true })
+      async ({ other, current, input, closeOther }) => {
+        const job = other.run({ job: 'towns', input, output: toArray(), splitBytes: 100, detached: true })
         for await (const event of job) if (event.type === 'progress' && event.done >= 5) break
-        await closeOld()
+        await closeOther()
         members = ['current']
         const { output, warnings, stats } = await current.job(job.jobId).result()
         expect(output).to.have.property('pairs').with.deep.members(counts)
@@ -84,9 +81,9 @@ describe('a job beside the last release', () => {
     )
   })
 
-  for (const [client, member, code] of [
-    ['old', 'current', 'INVALID_JOB'],
-    ['current', 'old', 'WRONG_PROTOCOL'],
+  for (const [client, member] of [
+    ['other', 'current'],
+    ['current', 'other'],
   ] as const)
     it(`is handed over by the ${client} client to the ${member} member, which runs no tasks for that client`, () =>
       withNodes(
@@ -95,14 +92,15 @@ describe('a job beside the last release', () => {
           const run = (input: JobInput) => nodes[client].run({ job: 'towns', input, output: toArray() }).result()
           expect((await run({ kind: 'kv', prefix: 'in/' })).output.pairs).to.have.deep.members(counts)
           expect(await failureOf(run(nodes.input)))
-            .to.include({ code })
+            .to.include({ code: 'INVALID_JOB' })
             .and.have.property('message')
             .that.includes('upgrade')
         },
       ))
 
-  it('is resumed by the same command with a built-in job, and by no other', () =>
-    withTempDirectory(async (temporary) => {
+  it('is resumed from 0.4.0 by the same command with a built-in job, and by no other', async function () {
+    const old = await releasedBuild(this, releaseCommits['0.4.0'])
+    await withTempDirectory(async (temporary) => {
       const cwd = await realpath(temporary)
       const state = join(cwd, 'work', '_quorate-run')
       await mkdir(state, { recursive: true })
@@ -143,5 +141,6 @@ describe('a job beside the last release', () => {
         [0, 1, 2, 3, 4, 5, 6, 7].map((part) => readFile(join(cwd, 'out', `part-0000${part}`), 'utf8')),
       )
       expect(parts.join('').trim().split('\n').sort()).to.deep.equal(['town 0\t100', 'town 1\t100', 'town 2\t100'])
-    }))
+    })
+  })
 })

@@ -105,23 +105,23 @@ function describeFormat<Value>(
 describeFormat('a commit step', step, encodeStep, readStep)
 
 describe('a sum in a commit step', () => {
-  const encoded = (value: string, respectsGuards: boolean) => {
+  const encoded = (value: string) => {
     const writes = [{ name: 'a', value: Buffer.from(value), expiry: undefined, isSum: true }]
     const parts = [{ shard: 0, footprint: { reads: [], writes, ranges: [] } }]
-    return Buffer.from(encodeStep({ action: StepAction.commit, ticket: null, prepared: null, parts }, respectsGuards))
+    return Buffer.from(encodeStep({ action: StepAction.commit, ticket: null, prepared: null, parts }))
   }
 
   it('is a put with a flag, to which index guards apply', () => {
-    expect(encoded('-7', true).toString('hex')).to.equal('0002000001000001 0161 0d 00 022d37 00'.replaceAll(' ', ''))
-    const [part] = (readStep(encoded('-7', true)) as CommitStep).parts
+    expect(encoded('-7').toString('hex')).to.equal('0002000001000001 0161 0d 00 022d37 00'.replaceAll(' ', ''))
+    const [part] = (readStep(encoded('-7')) as CommitStep).parts
     expect(part!.footprint.writes[0]).to.include({ isSum: true, viewLength: 0 })
   })
 
   it('is refused unless it is a put of an integer of 64 bits', () => {
     for (const value of ['', '1.5', '01', `${2n ** 63n}`])
-      expect(() => readStep(encoded(value, false))).to.throw(CorruptionError, /amount of a sum/)
+      expect(() => readStep(encoded(value))).to.throw(CorruptionError, /amount of a sum/)
     for (const kind of [4, 8, 12, 17]) {
-      const changed = encoded('1', false).fill(kind, 10, 11)
+      const changed = encoded('1').fill(kind, 10, 11)
       expect(() => readStep(changed)).to.throw(CorruptionError, `Unknown write ${kind}`)
     }
   })
@@ -162,7 +162,7 @@ describeFormat(
 )
 
 describe('a reservation with sums', () => {
-  it('round-trips, and only adds them to the end of the format of protocol version 4', async () => {
+  it('round-trips, and adds them only at the end', async () => {
     const sums = fc.array(fc.record({ name, isSum: fc.constant(true) }, plain), { minLength: 1, maxLength: 3 })
     const property = fc.property(ticket, names, sums, (ticket, writes, sums) => {
       const plainRequest = { shards: [1], ticket, version: 1, holdMs: 1, reads: [], writes, ranges: [] }

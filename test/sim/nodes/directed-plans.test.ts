@@ -64,10 +64,10 @@ describe('the node simulator with a directed plan and no bug', function () {
   for (const [name, states] of [...queueSituations, ...totalsSituations])
     it(`finds no violation in ${name}, and reaches its situations`, () => expectReached(name, states))
 
-  it('finds every value in a repaired index after 0.4.0 and other functions have written', async () => {
+  it('finds every value in a repaired index after other functions have written', async () => {
     const { violation, reached } = await runNodeSimulation({ seed: 1, plan: directedPlan('indexReleases', 1) })
     expect(violation).to.equal(null)
-    expect(reached).to.include.keys('index-bypassed', 'index-repaired-after-bypass', 'index-build-INDEX_MISMATCH')
+    expect(reached).to.include.keys('index-bypassed', 'index-build-INDEX_MISMATCH')
   })
 
   it('finds exact counters after sums in commits and in prepared parts', () =>

@@ -35,7 +35,6 @@ export class ShardRecord implements StateRecord {
 
   encode(writer: Writer): void {
     writer.varint(this.revision).varint(this.expiryWatermark).varint(this.forgottenMs).varint(this.historyUntilMs)
-    // It is 0 below protocol version 5, whose members must be able to read the record.
     if (this.downtimeMs > 0) writer.varint(this.downtimeMs)
   }
 }

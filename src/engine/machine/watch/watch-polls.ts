@@ -300,7 +300,7 @@ export class WatchPolls {
   }
 }
 
-/** Only a request with claims gets runs, which a client of 0.4.0 could not read. */
+/** Only a request with claims gets runs. */
 function sectionOf(
   { request }: Poll,
   shard: number,

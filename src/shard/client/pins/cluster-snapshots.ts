@@ -2,7 +2,7 @@
  * ClusterSnapshots is the backend of `kv.snapshot()` for nodes, clients and local stores.
  *
  * Invariants:
- * 1. Nothing is sent before every node of the cluster runs a release that has pins.
+ * 1. Nothing is sent before this node has joined its cluster.
  * 2. A snapshot's id contains all that another process needs to read it.
  */
 

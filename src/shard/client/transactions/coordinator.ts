@@ -34,7 +34,7 @@ import {
   type PagePosition,
   type Remaining,
 } from '../../../kv/transactions/backend.js'
-import { type Footprint, sumProtocolVersion, withoutSums } from '../../../protocol/keys/footprint.js'
+import { type Footprint, withoutSums } from '../../../protocol/keys/footprint.js'
 import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
@@ -111,10 +111,6 @@ export class ClusterCoordinator implements Coordinator {
     await awaitCluster(this.#context, this.#remaining)
     this.#window.end()
     this.#window = this.#enterWindow()
-  }
-
-  acceptsSums(): boolean {
-    return this.#context.router.protocolVersion >= sumProtocolVersion
   }
 
   needsCommit(footprint: AttemptFootprint): boolean {

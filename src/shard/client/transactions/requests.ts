@@ -5,7 +5,6 @@ import type { KeyState } from '../../../kv/transactions/backend.js'
 import { CommandType } from '../../../protocol/entries/command.js'
 import { encodeStep, type Step, type StepOutcome } from '../../../protocol/entries/commit-step.js'
 import type { TextRange } from '../../../protocol/keys/footprint.js'
-import { guardProtocolVersion } from '../../../protocol/keys/index-guards.js'
 import { shardOf, shardOfLatin1, shardsOfRange } from '../../../protocol/keys/sharding.js'
 import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import {
@@ -57,8 +56,7 @@ export class TransactionRequests {
   }
 
   async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {
-    const value = encodeStep(step, this.router.protocolVersion >= guardProtocolVersion)
-    const spec = { type: CommandType.step, shard, key: noKey, value }
+    const spec = { type: CommandType.step, shard, key: noKey, value: encodeStep(step) }
     const operation = new WriteOperation(this.router.groupOf(shard), spec)
     const { version, revision, body } = await this.#sender.send(operation, options)
     return { outcome: version as StepOutcome, revision, body }
