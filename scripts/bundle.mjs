@@ -30,6 +30,7 @@ const parts = {
   api: ['index', 'mapreduce/runner'],
   local: ['index', 'node/local-store'],
   node: ['index', 'node/check-node-values', 'node/assemble-client', 'node/thread/assemble-threaded'],
+  open: ['node/environment/open-configured'],
   tcp: ['transport/tcp'],
   queue: ['queue/index'],
   status: ['status/index'],
@@ -37,9 +38,22 @@ const parts = {
   log: ['engine/storage/log/log-thread-main'],
   jobs: ['mapreduce/job-roles'],
   task: ['mapreduce/task/process-main'],
-  command: ['command/main'],
-  run: ['command/main', 'node/run-directory', 'node/file-jobs', 'mapreduce/job-roles'],
+  command: ['command/program'],
+  keys: ['command/data'],
+  // Stores share the rest of `run`, and must not load the command with it.
+  runCommand: ['command/jobs/run'],
+  run: ['command/jobs/run', 'node/run-directory', 'node/file-jobs', 'mapreduce/job-roles'],
 }
+
+/**
+ * Node.js resolves every import of every file, and a file for each combination of parts would double their number.
+ * The first list whose first part imports a module has the only parts that count in the name of the module's file.
+ */
+const layers = [
+  ['command', 'api', 'node', 'open', 'jobs'],
+  ['api', 'engine', 'log', 'task'],
+  ['node', 'local', 'queue', 'engine', 'log', 'task', 'run'],
+]
 
 /**
  * Returns a function that names a module's file after the parts that import it. Left to itself, the bundler would also
@@ -61,14 +75,14 @@ function fileNamer() {
     })
     // An entry point may run a program, so it must not share a file that others import.
     if (context.getModuleInfo(id)?.isEntry) return null
-    // `open` shares these with the commands, whose code it must not load.
-    if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
     // A helper of the API that imports at most the errors is too small for a file of its own, so it joins the errors.
     const isInApi = imported.some(({ name, ids }) => name === 'api' && ids.has(id))
-    const isSmall = id.endsWith('on-demand.js') || context.getModuleInfo(id)?.importedIds.length === 0
+    const isSmall = /(?:on-demand|package-files)\.js$/.test(id) || context.getModuleInfo(id)?.importedIds.length === 0
     const isHelper = isInApi && id.startsWith(join(source, 'base')) && isSmall
     const module = isHelper ? join(source, 'base/errors.js') : id
-    return imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : [])).join('-') || null
+    const importers = imported.flatMap(({ name, ids }) => (ids.has(module) ? [name] : []))
+    const layer = layers.find(([first = '']) => importers.includes(first)) ?? importers
+    return layer.filter((name) => importers.includes(name)).join('-') || null
   }
 }
 

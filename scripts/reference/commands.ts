@@ -1,5 +1,5 @@
 /** Writes docs/reference/commands.md from the definitions that `--help` prints. */
-import type { Command } from '../../src/command/command.js'
+import { type LoadedCommand, loadAll } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
 import { variableOf } from '../../src/node/environment/setting-table.js'
 import { environmentVariables } from './environment.js'
@@ -12,8 +12,9 @@ Run a command as \`npx quorate COMMAND\`. \`quorate COMMAND --help\` prints its 
 Results go to standard output, and progress and errors go to standard error. Unless a command says otherwise, the exit
 code is 0 for success, 1 for failure and 2 for a usage error.`
 
+const all = Object.entries(await loadAll(commands))
+
 export function commandsPage(): string {
-  const all = Object.entries(commands)
   const index = all.map(([name, { summary }]) => [`[${code(name)}](#quorate-${name})`, escapeText(summary)])
   return page(
     'Command reference',
@@ -30,7 +31,7 @@ export function commandsPage(): string {
   )
 }
 
-function section(name: string, { usage, summary, options, flags = [], examples }: Command): string {
+function section(name: string, { usage, summary, options, flags = [], examples }: LoadedCommand): string {
   const hasVariables = name === 'serve'
   const rows = Object.entries(options).map(([option, help]) => [
     code(flags.includes(option) ? `--${option}` : `--${option} VALUE`),

@@ -31,7 +31,6 @@ export const describeKey = ({ keyId }: BackupProgress) => (keyId ? `, encrypted 
 
 export const backup: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Writes a point-in-time backup of all keys of a running cluster to a file or to s3://BUCKET/NAME.',
   options: {
     ...storeOptions,
     unencrypted: 'do not encrypt, even if QUORATE_ARCHIVE_KEY is set or the archive has a key',

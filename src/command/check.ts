@@ -22,7 +22,6 @@ const maxListedShards = 10
 
 export const check: Command = {
   usage: '--seeds <address>,…',
-  summary: 'Compares all replicas and rebuilds corrupt ones. Exits with 1 if incomplete, and 3 if corruption remains.',
   options: {
     ...storeOptions,
     'report-only': 'do not rebuild a replica that differs from the majority',

@@ -21,10 +21,6 @@ import { type CliOptions, valueSeparator } from './options.js'
 export interface Command {
   /** The synopsis that follows the command's name in the help. Errors take the `<names>` of arguments from it. */
   readonly usage: string
-  /** The heading under which the help lists it. commands.ts sets it. */
-  readonly group?: string
-  /** A one-line description. */
-  readonly summary: string
   /** The help text of each option, by name. Every option takes a value, except those in `flags`. */
   readonly options: Readonly<Record<string, string>>
   readonly flags?: readonly string[]
@@ -42,14 +38,35 @@ export interface Command {
   run(args: readonly string[], options: CliOptions, print: Output['out']): Promise<string | number>
 }
 
-export type Commands = Readonly<Record<string, Command>>
+interface Entry {
+  /** A one-line description. */
+  readonly summary: string
+  load(): Promise<Command>
+}
+
+/** The commands by the heading under which the help lists them, and then by name. */
+export type Commands = Readonly<Record<string, Readonly<Record<string, Entry>>>>
+
+export type LoadedCommand = Command & Pick<Entry, 'summary'>
+
+const entriesOf = (commands: Commands) => new Map(Object.values(commands).flatMap((group) => Object.entries(group)))
+const loaded = async ({ summary, load }: Entry): Promise<LoadedCommand> => ({ ...(await load()), summary })
+
+/** Loads every command, in the order of the help. */
+export async function loadAll(commands: Commands): Promise<Readonly<Record<string, LoadedCommand>>> {
+  const all = await Array.fromAsync(entriesOf(commands), async ([name, entry]) => [name, await loaded(entry)])
+  return Object.fromEntries(all)
+}
 
 export interface Output {
   out(line: string): unknown
   error(line: string): void
 }
 
-/** Runs the command that a command line names, and resolves to the exit code. Rejects only with `Stopped`. */
+/**
+ * Runs the command that a command line names, and resolves to the exit code. Rejects only with `Stopped`, or
+ * if the command's module cannot be loaded.
+ */
 export async function runCommand(commands: Commands, argv: readonly string[], output: Output): Promise<number> {
   const [name = '', ...rest] = argv
   if (name === 'help' && rest.length > 0) return runCommand(commands, [rest[0]!, '--help'], output)
@@ -57,13 +74,14 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
     output.out(release)
     return 0
   }
-  const command = Object.hasOwn(commands, name) ? commands[name] : undefined
-  if (command === undefined) {
+  const entry = entriesOf(commands).get(name)
+  if (entry === undefined) {
     const isHelpRequest = ['', 'help', '--help', '-h'].includes(name)
     if (isHelpRequest) output.out(describeAll(commands))
     else output.error(`quorate: Unknown command "${printable(name)}"; quorate --help lists the commands`)
     return isHelpRequest ? 0 : 2
   }
+  const command = await loaded(entry)
   const end = rest.indexOf('--')
   const ownArgs = end < 0 ? rest : rest.slice(0, end)
   if (ownArgs.includes('--help') || ownArgs.includes('-h')) {
@@ -136,16 +154,17 @@ export function describeError(error: unknown, flags: object = {}): string {
 }
 
 function describeAll(commands: Commands): string {
-  const width = Math.max(...Object.keys(commands).map((name) => name.length))
-  const lines = Object.entries(commands).flatMap(([name, { group, summary }], at, all) => [
-    ...(group === all[at - 1]?.[1].group ? [] : ['', `${group}:`]),
-    `  ${name.padEnd(width)}  ${summary}`,
+  const width = Math.max(...[...entriesOf(commands).keys()].map((name) => name.length))
+  const lines = Object.entries(commands).flatMap(([heading, group]) => [
+    '',
+    `${heading}:`,
+    ...Object.entries(group).map(([name, { summary }]) => `  ${name.padEnd(width)}  ${summary}`),
   ])
   const end = 'Run quorate COMMAND --help for details. Exit codes: 0 success, 1 failure (or not found), 2 usage error.'
   return ['quorate COMMAND …', ...lines, '', end].join('\n')
 }
 
-function describeOne(name: string, { usage, summary, options, examples }: Command): string {
+function describeOne(name: string, { usage, summary, options, examples }: LoadedCommand): string {
   const width = Math.max(0, ...Object.keys(options).map((option) => option.length))
   const lines = Object.entries(options).map(([option, text]) => `  --${option.padEnd(width)}  ${text}`)
   const parts = [[`quorate ${name} ${usage}`.trim()], [summary], lines, examples.map((example) => `  ${example}`)]

@@ -9,7 +9,6 @@ interface Compiler {
 
 export const compile: Command = {
   usage: '',
-  summary: "Compiles quorate's build of LevelDB for this machine, with the C++ compiler in CXX or with c++.",
   options: {},
   arguments: 0,
   examples: ['quorate compile'],

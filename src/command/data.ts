@@ -58,7 +58,6 @@ function describe({ key, value, version, revision }: KeyValue): string {
 
 export const get: Command = {
   usage: '<key> --seeds <address>,…',
-  summary: 'Prints the value of a key. Exits with 1 if the key does not exist.',
   options: { ...storeOptions, ...keyParts, json: 'print the key, value, version and revision as JSON' },
   flags: ['parts', 'json'],
   arguments: 1,
@@ -83,7 +82,6 @@ export const get: Command = {
 
 export const put: Command = {
   usage: '<key> <value or -> --seeds <address>,…',
-  summary: 'Writes a key and prints its new version. The value - stands for the bytes of standard input.',
   options: {
     ...storeOptions,
     ...keyParts,
@@ -134,7 +132,6 @@ async function readValue(): Promise<Buffer> {
 
 export const remove: Command = {
   usage: '<key> --seeds <address>,…',
-  summary: 'Deletes a key. Exits with 1 if the key did not exist.',
   options: { ...storeOptions, ...keyParts },
   flags: ['parts'],
   arguments: 1,
@@ -151,7 +148,6 @@ export const remove: Command = {
 
 export const scan: Command = {
   usage: '[<prefix>] --seeds <address>,…',
-  summary: 'Prints the keys with a prefix and their values, separated by a tab, in key order.',
   options: {
     ...storeOptions,
     ...prefixParts,
@@ -189,7 +185,6 @@ export const scan: Command = {
 
 export const watch: Command = {
   usage: '[<prefix>] --seeds <address>,…',
-  summary: 'Prints each change to the keys with a prefix as it happens, until interrupted.',
   options: { ...clusterOptions, ...prefixParts, ...json },
   flags: ['parts', 'json'],
   arguments: 0,

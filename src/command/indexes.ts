@@ -9,7 +9,6 @@ import { listOrDrop, type ViewPattern } from './list-or-drop.js'
 
 export const indexes: Command = {
   usage: '[<view prefix>] --seeds <address>,…',
-  summary: 'Lists the indexes of views with their state, or drops one.',
   options: {
     ...storeOptions,
     drop: 'drop the index with this name from the view, in whose prefix * matches any text; exits with 1 if there is none',

@@ -29,7 +29,6 @@ interface Store {
 
 export const lock: Command = {
   usage: '<name> --seeds <address>,… -- <program> …',
-  summary: 'Runs a program under a lock and exits with its exit code. QUORATE_LOCK_TOKEN holds the fencing token.',
   options: {
     ...clusterOptions,
     local: 'instead of --seeds: the directory of a local store; it runs one program at a time, whatever the lock name',

@@ -9,7 +9,6 @@ export const keyPrefixOption = 'the `locks.prefix` option of the application (de
 
 export const locks: Command = {
   usage: '[<name prefix>] --seeds <address>,…',
-  summary: 'Lists the locks that are held, with their holders and waiters.',
   options: {
     ...clusterOptions,
     'timeout-ms': storeOptions['timeout-ms'],

@@ -18,7 +18,6 @@ function departureOf(cliOptions: CliOptions) {
 
 export const safeToStop: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Checks that every group keeps a working majority if a node stops now. Exits with 1 if not.',
   options: {
     ...clusterOptions,
     wait: 'wait until it is safe, by default for up to ten minutes',
@@ -39,7 +38,6 @@ export const safeToStop: Command = {
 
 export const drain: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: "Starts to move a node's replicas to other nodes. The node stays in the cluster, and serves as a client.",
   options: {
     ...clusterOptions,
     'timeout-ms': 'give up after this many milliseconds',
@@ -57,7 +55,6 @@ export const drain: Command = {
 
 export const undrain: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Lets a drained node hold replicas again.',
   options: { ...clusterOptions, 'timeout-ms': 'give up after this many milliseconds' },
   arguments: 1,
   examples: ['quorate undrain c --seeds 127.0.0.1:7001'],
@@ -70,7 +67,6 @@ export const undrain: Command = {
 
 export const removeNode: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Removes a node permanently and moves its replicas to other nodes. Close it once it is safe to stop.',
   options: {
     ...clusterOptions,
     'timeout-ms': 'give up after this many milliseconds',
@@ -107,7 +103,6 @@ function checkDirectory(location: string): void {
 
 export const inspect: Command = {
   usage: '<directory>',
-  summary: "Describes a stopped node's data directory. Of two directories, the one with the higher last term is newer.",
   options: { json: 'print the description as JSON' },
   flags: ['json'],
   arguments: 1,
@@ -122,7 +117,6 @@ export const inspect: Command = {
 
 export const recover: Command = {
   usage: '<directory>… --to <file>, or <directory> --yes',
-  summary: 'Merges the survivors of a lost quorum into a backup, or turns one survivor into a new cluster.',
   options: {
     to: 'write a backup to this new file, and change no directory; exits with 3 if data is lost or in doubt',
     temporary: 'with --to, where to keep working copies of the directories; default: beside the file',

@@ -17,7 +17,6 @@ const listOptions = {
 
 export const queue: Command = {
   usage: '<queue> [<id>] --seeds <address>,…',
-  summary: 'Shows one job, or lists a page of jobs: id, state, time, attempts, and worker or error.',
   options: { ...storeOptions, ...listOptions, json: 'print the job, or the page with `jobs` and `next`, as JSON' },
   flags: ['json'],
   arguments: 1,
@@ -95,7 +94,6 @@ function fieldLines(job: JobInfo): string[] {
 
 export const failed: Command = {
   usage: '<queue> --seeds <address>,…',
-  summary: 'Lists the dead-lettered jobs of a queue: id, time, attempts and error, separated by tabs.',
   options: {
     ...storeOptions,
     limit: 'print at most this many jobs',
@@ -116,7 +114,6 @@ export const failed: Command = {
 
 export const retry: Command = {
   usage: '<queue> <id>… --seeds <address>,…',
-  summary: 'Moves dead-lettered jobs back into their queue, and resets their attempts.',
   options: {
     ...storeOptions,
     all: 'instead of ids: retry every dead-lettered job of the queue, in the order in which they failed',

@@ -9,7 +9,6 @@ import { warn } from './terminal.js'
 
 export const queues: Command = {
   usage: '[<queue>] --seeds <address>,…',
-  summary: 'Lists the queues with their numbers of jobs, or shows one queue with its settings and schedules.',
   options: { ...storeOptions, json: 'print one line of JSON for each queue' },
   flags: ['json'],
   arguments: 0,
@@ -63,14 +62,13 @@ function scheduleLine({ id, cron, timezone, nextMs, missed, group }: ScheduleInf
   return `  schedule ${id}: ${cron} in ${timezone}, next at ${new Date(nextMs).toJSON()}, ${rest}`
 }
 
-export const pause = pauseCommand('pause', 'Stops workers from starting the jobs of a queue. Running jobs go on.')
-export const resume = pauseCommand('resume', 'Lets workers start the jobs of a paused queue again.')
+export const pause = pauseCommand('pause')
+export const resume = pauseCommand('resume')
 
-function pauseCommand(verb: 'pause' | 'resume', summary: string): Command {
+function pauseCommand(verb: 'pause' | 'resume'): Command {
   const isPause = verb === 'pause'
   return {
     usage: '<queue> --seeds <address>,…',
-    summary,
     options: { ...storeOptions, group: `${verb} only this job group` },
     arguments: 1,
     examples: [

@@ -40,8 +40,6 @@ const describeExpired = ({ expired, takenAtMs }: RestoreSummary) =>
 
 export const restore: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary:
-    'Restores a backup or an archive, from a path or s3://, into a new cluster, or some of its keys into a running one.',
   options: {
     ...storeOptions,
     ...archiveOptions,
@@ -119,7 +117,6 @@ async function restoreLocal(location: string, input: RestoreInput, options: Rest
 
 export const verify: Command = {
   usage: '<file or ->',
-  summary: 'Checks that a backup or an archive is complete and not corrupt, and lists the restorable times.',
   options: archiveOptions,
   arguments: 1,
   examples: ['quorate verify ./monday', 'quorate verify - <monday.gz', 'quorate verify s3://backups/shop'],
@@ -164,7 +161,6 @@ async function verifyAll({ from, ...options }: RestoreSource, print: Output['out
 /** Shows which keys are configured without revealing them. */
 export const keyId: Command = {
   usage: '',
-  summary: 'Prints the id of each encryption key in QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE, in their order.',
   options: {},
   arguments: 0,
   examples: ['quorate key-id'],

@@ -26,7 +26,6 @@ export const describeAtomicity = ({ mayHavePartialTransactions }: { readonly may
 
 export const salvage: Command = {
   usage: '<directory> <file>',
-  summary: 'Saves the readable keys of a corrupt local store as a backup. Exits with 3 if keys are lost or doubtful.',
   options: {
     json: 'print one line of JSON for each finding, and one for the summary',
     'timeout-ms': 'give up after this many milliseconds',

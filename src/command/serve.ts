@@ -14,7 +14,6 @@ import type { Command } from './command.js'
 
 export const serve: Command = {
   usage: '--id <id> --bootstrap <id>,…',
-  summary: 'Runs a node until SIGTERM or Ctrl-C. Each flag has an environment variable, such as QUORATE_DATA.',
   options: serveOptions,
   flags: serveFlags,
   arguments: 0,
@@ -33,7 +32,6 @@ export const serve: Command = {
 
 export const init: Command = {
   usage: '<directory>',
-  summary: 'Confirms, once, that an empty data directory is meant to start a new cluster or store. It deletes nothing.',
   options: {},
   arguments: 1,
   examples: ['quorate init ./data/a'],

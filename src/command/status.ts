@@ -43,8 +43,6 @@ async function describeStatus(status: ClusterStatus): Promise<string> {
 
 export const status: Command = {
   usage: '--seeds <address>,…',
-  summary:
-    'Prints the nodes, groups, releases, warnings and problems of a cluster. Exits with 1 if there are problems.',
   options: {
     ...clusterOptions,
     'timeout-ms': 'wait this many milliseconds for a seed, and for each node',

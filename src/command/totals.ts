@@ -5,7 +5,6 @@ import { listOrDrop } from './list-or-drop.js'
 
 export const totals: Command = {
   usage: '[<view prefix>] --seeds <address>,…',
-  summary: 'Lists the totals of views with their state and lag, or drops them.',
   options: {
     ...storeOptions,
     drop: 'drop the totals with this name from the view, in whose prefix * matches any text; exits with 1 if there are none',

@@ -1,9 +1,8 @@
 /** Tests that every command names an argument that is missing or surplus, before it does anything. */
 import { readdir } from 'node:fs/promises'
 import { expect } from 'chai'
-import { commands } from '../../src/command/commands.js'
 import { withTempDirectory } from '../support/directories.js'
-import { inProcess } from './in-process.js'
+import { allCommands, inProcess } from './in-process.js'
 
 function errorOf(words: readonly string[]): Promise<string> {
   return withTempDirectory(async (directory) => {
@@ -14,7 +13,7 @@ function errorOf(words: readonly string[]): Promise<string> {
 }
 
 describe('the arguments of a command', () => {
-  for (const [name, { arguments: required, more = 0 }] of Object.entries(commands)) {
+  for (const [name, { arguments: required, more = 0 }] of Object.entries(allCommands)) {
     if (required > 0)
       it(`are named if quorate ${name} lacks one`, async () => {
         for (let given = 0; given < required; given++)

@@ -3,7 +3,6 @@ import { lstat, readdir, stat, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { commands } from '../../src/command/commands.js'
 import { openLocal, openNode, verifyBackup } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { Authority } from '../support/certificates.js'
@@ -11,7 +10,7 @@ import { endOf, spawnChild } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
-import { inProcess } from './in-process.js'
+import { allCommands, inProcess } from './in-process.js'
 import { main } from './support.js'
 
 const secret = 'a secret of more than thirty-two characters'
@@ -176,12 +175,12 @@ describe('npx quorate', () => {
 
   it('shows examples in the help of each command', async () => {
     const { out } = await quorate('--help')
-    for (const [name, { summary, examples }] of Object.entries(commands)) {
+    for (const [name, { summary, examples }] of Object.entries(allCommands)) {
       expect(out).to.include(`${name} `).and.include(summary)
       expect(examples, name).not.to.have.length(0)
       for (const example of examples) expect(`${example} `).to.include(`quorate ${name} `)
     }
-    expect((await quorate('get', '--help')).out).to.include(commands['get']!.examples[0]!)
+    expect((await quorate('get', '--help')).out).to.include(allCommands['get']!.examples[0]!)
   })
 
   it('connects to a cluster with certificates, and names a missing file', () =>

@@ -9,7 +9,6 @@ import { InvalidArgumentError } from '../../src/base/errors.js'
 import { optionsNamedIn } from '../../src/base/message-text.js'
 import type { Shape } from '../../src/base/options/option-kinds.js'
 import { describeError } from '../../src/command/command.js'
-import { commands } from '../../src/command/commands.js'
 import { flagHint, withFlagHint } from '../../src/command/flag-hints.js'
 import { jobShapes } from '../../src/mapreduce/api/option-shapes.js'
 import { otherFlags, variables } from '../../src/node/environment/option-settings.js'
@@ -18,6 +17,7 @@ import { nodeShapes } from '../../src/node/option-shapes.js'
 import { cloneError, restoreError } from '../../src/node/thread/cloned-errors.js'
 import { transportShapes } from '../../src/transport/option-shapes.js'
 import { listSources } from '../support/source-rules.js'
+import { allCommands } from './in-process.js'
 
 describe('the options that an error names', () => {
   const error = new InvalidArgumentError('"`key`" in `jq -c` is bad: set `tls.ca`, or `quote: \'"\'` and `columns`')
@@ -29,19 +29,19 @@ describe('the options that an error names', () => {
   })
 
   it('come between its message and its code on the command line', () => {
-    expect(describeError(error, commands['run']!.options)).to.equal(
+    expect(describeError(error, allCommands['run']!.options)).to.equal(
       `${error.message} [command line: QUORATE_TLS_CA, --quote '"', --columns] (INVALID_ARGUMENT)`,
     )
   })
 
   it("are not looked for in an application's error", () => {
-    expect(describeError(new Error('set `columns`'), commands['run']!.options)).to.equal('set `columns`')
+    expect(describeError(new Error('set `columns`'), allCommands['run']!.options)).to.equal('set `columns`')
   })
 })
 
 describe('the hint of the command line', () => {
   function hint(command: string, message: string): string {
-    const line = withFlagHint(message, commands[command]!.options)
+    const line = withFlagHint(message, allCommands[command]!.options)
     expect(line.slice(0, message.length)).to.equal(message)
     return line.slice(message.length)
   }
@@ -117,13 +117,14 @@ describe('the table of flags and variables', () => {
   for (const [command, [shapes, lacking]] of Object.entries(calls))
     it(`covers each option of ${command} that a message names`, () => {
       const options = new Set(shapes.flatMap(namesOf)).intersection(named)
-      const hasHint = (name: string) => /--|QUORATE_/.test(flagHint([{ name }], commands[command]!.options))
+      const hasHint = (name: string) => /--|QUORATE_/.test(flagHint([{ name }], allCommands[command]!.options))
       expect([...options].filter((name) => !hasHint(name)).sort()).to.deep.equal(lacking.split(/\s+/))
     })
 
   it('finds the options, because no message names one without backticks', () => {
     const options = new Set(Object.values(calls).flatMap(([shapes]) => shapes.flatMap(namesOf)))
-    const hasFlag = (name: string) => Object.values(commands).some((each) => flagHint([{ name }], each.options) !== '')
+    const hasFlag = (name: string) =>
+      Object.values(allCommands).some((each) => flagHint([{ name }], each.options) !== '')
     const isOption = (word: string) => /[A-Z]/.test(word) && options.has(word) && hasFlag(word)
     const hasBareOption = (text: string) =>
       text
@@ -135,7 +136,7 @@ describe('the table of flags and variables', () => {
 
   it('has only options that a message names, and flags and variables that exist', () => {
     expect([...named]).to.include.members([...otherFlags.keys(), ...variables.keys()])
-    expect(Object.values(commands).flatMap(({ options }) => Object.keys(options))).to.include.members([
+    expect(Object.values(allCommands).flatMap(({ options }) => Object.keys(options))).to.include.members([
       ...otherFlags.values(),
     ])
     expect([...knownVariables, 'QUORATE_TLS_*']).to.include.members([...variables.values()])

@@ -4,7 +4,7 @@
  *
  * Invariant: commands run one at a time, because they share the environment, the working directory and standard error.
  */
-import { runCommand } from '../../src/command/command.js'
+import { loadAll, runCommand } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
 import type { Ending } from '../support/child.js'
 
@@ -43,3 +43,5 @@ async function run(directory: string, words: readonly string[], variables: NodeJ
     process.chdir(cwd)
   }
 }
+
+export const allCommands = await loadAll(commands)

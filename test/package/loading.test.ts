@@ -1,14 +1,14 @@
 /** Tests the bundle in real processes: what each kind of program loads, and what bundling must not change. */
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
 import { root } from '../docs/support/pages.js'
 import { createReaderProject } from '../docs/support/reader-project.js'
 import { notRun } from '../support/not-run.js'
 import { run } from './support/toolchains.js'
 
-const { exports } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
+const { bin, exports } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
 const entryPoints = Object.keys(exports)
   .filter((path) => path !== './package.json')
   .map((path) => ({ name: `quorate${path.slice(1)}`, file: join(root, exports[path].default) }))
@@ -53,15 +53,15 @@ describe('the bundle', function () {
       session.connect()
       session.on('Debugger.scriptParsed', ({ params }) => urls.push(params.url)).post('Debugger.enable')
       const { cache } = (await import('node:module')).createRequire(process.execPath)
-      console.log(JSON.stringify([urls, Object.keys(cache).filter((path) => path.endsWith('.node'))]))`)
-    const [urls, addons]: [string[], string[]] = JSON.parse(output)
+      process.stdout.write(JSON.stringify([urls, Object.keys(cache).filter((path) => path.endsWith('.node'))]))`)
+    const [urls, addons]: [string[], string[]] = JSON.parse(output.split('\n').at(-1)!)
     expect(urls.filter((url) => url.includes('/dist/src/'))).to.deep.equal([])
     const files = urls.filter((url) => url.includes('/dist/bundle/')).map((url) => fileURLToPath(url))
     const modules = files.flatMap(modulesIn)
     const found = Object.entries(parts).filter(([, pattern]) => modules.some((module) => pattern.test(module)))
     const hasLevel =
       urls.some((url) => url.includes('classic-level')) || addons.some((path) => path.includes('/dist/native/'))
-    return { parts: found.map(([name]) => name), files: files.length, modules: modules.length, hasLevel }
+    return { parts: found.map(([name]) => name), files: files.length, modules, hasLevel }
   }
 
   /** The bundler puts a comment with its path above each module. */
@@ -70,8 +70,8 @@ describe('the bundle', function () {
   it('loads only the public functions when it is imported', async () => {
     const loaded = await loadedBy(`import 'quorate'`)
     expect(loaded).to.deep.include({ parts: [], hasLevel: false })
-    expect(loaded.modules).to.be.within(50, 110)
-    expect(loaded.files).to.be.at.most(25)
+    expect(loaded.modules).to.have.length.within(50, 110)
+    expect(loaded.files).to.be.at.most(10)
   })
 
   it('loads no engine, jobs or commands for any entry point', async () => {
@@ -85,7 +85,7 @@ describe('the bundle', function () {
       ${useStore}
       await store.close()`)
     expect(loaded).to.deep.include({ parts: ['client', 'storage'], hasLevel: true })
-    expect(loaded.files).to.be.at.most(41)
+    expect(loaded.files).to.be.at.most(25)
   })
 
   it("loads no engine into the application's thread for a member or a client", async () => {
@@ -99,7 +99,13 @@ describe('the bundle', function () {
         await store.close()
       }`)
     expect(loaded.parts).to.deep.equal(['client'])
-    expect(loaded.files).to.be.at.most(45)
+    expect(loaded.files).to.be.at.most(28)
+  })
+
+  it('loads no command for open, which shares its settings with them', async () => {
+    const loaded = await loadedBy(`${imports}
+      await (await quorate.open({ location: 'data' })).close()`)
+    expect(loaded.parts).to.deep.equal(['client', 'storage'])
   })
 
   it('loads the engine for a member without a thread, and jobs for its first job', async () => {
@@ -108,6 +114,35 @@ describe('the bundle', function () {
       await ${startJob}.result()
       await store.close()`)
     expect(loaded.parts).to.deep.equal(['client', 'storage', 'consensus', 'jobs'])
+  })
+
+  const runCommand = (words: string) => `process.argv.push(...${words})
+    await import('${pathToFileURL(join(root, bin.quorate))}')`
+  /** Leaves out the modules that every command line needs. */
+  const commandsIn = (modules: string[]) =>
+    modules
+      .flatMap((module) => /^command\/(.*)\.js$/.exec(module)?.[1] ?? [])
+      .filter((name) => !/^(main|compile-cache|program|commands?|options|flag-hints|interruption)$/.test(name))
+
+  for (const flag of ['--version', '--help'])
+    it(`loads no command and no store for quorate ${flag}`, async () => {
+      const loaded = await loadedBy(runCommand(`['${flag}']`))
+      expect(loaded.parts).to.deep.equal(['command'])
+      expect(commandsIn(loaded.modules)).to.deep.equal([])
+      expect(loaded.modules).to.have.length.at.most(45)
+      expect(loaded.files).to.be.at.most(10)
+    })
+
+  it('loads only the commands for keys and a client for quorate put', async () => {
+    const loaded = await loadedBy(`${imports}
+      const transport = tcp({ listen: '127.0.0.1:0' })
+      const member = await quorate.openNode({ location: 'data', transport, bootstrap: true })
+      await member.ready({ timeoutMs: 60_000 })
+      ${runCommand(`['put', 'key', 'value', '--seeds', transport.address, '--timeout-ms', '60000']`)}
+      await member.close()`)
+    expect(loaded.parts).to.deep.equal(['client', 'command'])
+    expect(commandsIn(loaded.modules)).to.have.members(['client', 'data', 'key-notation', 'terminal'])
+    expect(loaded.files).to.be.at.most(38)
   })
 
   it('lists and cancels a job whose code is still loading', async () => {

@@ -1,6 +1,7 @@
 /**
  * The hooks that mocha runs around every test file. They remove the thorough tests from other runs, and report the
- * file's omissions and CPU time to `scripts/test.mjs`. They also keep tests away from the contributor's AWS account.
+ * file's omissions and CPU time to `scripts/test.mjs`. They also keep tests away from the contributor's AWS account
+ * and cache directory.
  */
 import { readFileSync } from 'node:fs'
 import { devNull } from 'node:os'
@@ -16,6 +17,9 @@ Object.assign(process.env, {
   AWS_SHARED_CREDENTIALS_FILE: devNull,
   AWS_ENDPOINT_URL: 'http://127.0.0.1:1',
 })
+
+// Each build, and each copy of the package that a test makes, would leave its compiled code in the contributor's home.
+if (!process.env['NODE_COMPILE_CACHE']) process.env['NODE_DISABLE_COMPILE_CACHE'] = '1'
 
 let thoroughTests = 0
 

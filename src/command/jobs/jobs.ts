@@ -11,7 +11,6 @@ import { describeResult } from './run.js'
 
 export const jobs: Command = {
   usage: '[--follow <id> | --cancel <id>] --seeds <address>,…',
-  summary: 'Lists the MapReduce jobs that are running or have just ended, or follows or cancels one.',
   options: {
     ...clusterOptions,
     follow: 'show the progress of the job with this id until it ends; Ctrl-C leaves it running',

@@ -43,7 +43,6 @@ const partOptions = {
 
 export const map: Command = {
   usage: '<job> [<file>…] > pairs',
-  summary: 'Maps files or standard input, and prints one line for each pair. <job> is the same as in quorate run.',
   options: {
     ...filterOptions,
     ...inputOptions,

@@ -56,7 +56,6 @@ const orders: readonly Order[] = [
 
 export const reduce: Command = {
   usage: '<job> < sorted-pairs > result',
-  summary: 'Reduces the sorted output of quorate map, from standard input.',
   options: {
     ...filterOptions,
     format: 'the format of the result: tsv (default), csv, json or text',

@@ -42,7 +42,6 @@ interface Engine {
 
 export const run: Command = {
   usage: '<job> <file, directory, pattern or ->… [--out <directory>]',
-  summary: 'Runs a job: a module, or aggregate, count-by <column>, grep <pattern>, index, sort, word-count.',
   options: {
     out: 'a new directory or s3:// URL for the result (default: print the result)',
     format: 'the format of the result: tsv (default), csv (default of aggregate), json or text',

@@ -37,7 +37,6 @@ import { formatEntry, isOwnKey } from './entry-lines.js'
 
 export const exportKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Exports keys and values as JSON Lines, to a file or s3://, all from one point in time.',
   options: {
     ...storeOptions,
     prefix: 'export only the keys with this prefix',

@@ -36,7 +36,6 @@ const csvOptions = ['prefix', ...Object.keys(fileOptions).filter((name) => name 
 
 export const importKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Imports the keys of an export, or the rows of a CSV file. Existing keys are overwritten.',
   options: {
     ...storeOptions,
     local: `${storeOptions.local}; it is created if necessary`,

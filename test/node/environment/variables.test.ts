@@ -6,14 +6,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { freeAddresses } from '../../../scripts/workspace.js'
-import { commands } from '../../../src/command/commands.js'
 import { InvalidArgumentError, type LocalStore, open, openLocal, openNode, verifyBackup } from '../../../src/index.js'
 import { credentialVariables, serveOptions, variableOf } from '../../../src/node/environment/setting-table.js'
 import { settingsOf } from '../../../src/node/environment/settings.js'
 import { checkVariables } from '../../../src/node/environment/variable-checks.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import { inProcess } from '../../command/in-process.js'
+import { allCommands, inProcess } from '../../command/in-process.js'
 import { failureOf, until } from '../../support/conditions.js'
 
 const secret = `hush${'m'.repeat(40)}`
@@ -65,7 +64,7 @@ describe('a setting', () => {
   })
 
   it('is checked by every command, but not by the help', async () => {
-    for (const [name, command] of Object.entries(commands)) {
+    for (const [name, command] of Object.entries(allCommands)) {
       const env = { QUORATE_SECRET_FILE: '' }
       const { code, error } = await inProcess(directory, [name, ...Array(command.arguments).fill('a')], env)
       expect([code, error.split(';')[0]], name).to.deep.equal([
