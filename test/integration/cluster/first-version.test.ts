@@ -120,7 +120,7 @@ describe('the first protocol version of a cluster', () => {
         const refusals: Refusal[] = []
         for (const node of nodes) node.on('refused', (refusal) => refusals.push(refusal))
         for (const node of nodes) await useAllFeatures(node)
-        expect(refusals.filter(({ reason }) => reason === 'wrong-protocol')).to.deep.equal([])
+        expect(refusals.filter(({ kind }) => kind === 'wrong-protocol')).to.deep.equal([])
         const b = nodes[1]!
         const status = await b.clusterStatus(patient)
         expect(status.protocolVersion).to.equal(protocol.oldest)
