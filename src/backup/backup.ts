@@ -116,7 +116,8 @@ export async function writeBackup(
   runtime: Runtime,
 ): Promise<BackupProgress> {
   checkDestination(writable)
-  const { signal, release } = signalOf(options, runtime, 'The backup did not finish')
+  using limited = signalOf(options, runtime, 'The backup did not finish')
+  const { signal } = limited
   const progress = { entries: 0, bytes: 0 }
   try {
     await pipeline(blocksOf(source, signal, runtime, progress, options), writable, { signal })
@@ -124,8 +125,6 @@ export async function writeBackup(
   } catch (error) {
     signal.throwIfAborted()
     throw error
-  } finally {
-    release()
   }
 }
 

@@ -130,7 +130,7 @@ async function placeBarriers(
         return index
       }),
     )
-  const attempt = linkSignals([signal])
+  using attempt = linkSignals([signal])
   try {
     const indexes = await propose(BarrierAction.begin, attempt.signal)
     await propose(BarrierAction.end, attempt.signal)
@@ -143,7 +143,5 @@ async function placeBarriers(
     attempt.abort()
     propose(BarrierAction.abandon, new AbortController().signal).catch(() => {})
     throw error
-  } finally {
-    attempt.release()
   }
 }

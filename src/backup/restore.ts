@@ -330,8 +330,7 @@ class RestoreLoader {
     if (isCatalogName(name)) this.#guards.push({ prefix: viewPrefixOf(name), revision: entry.revision })
     const shard = shardOf(entry.key, this.#groups.size)
     const group = this.#groups.get(shard)!
-    const waiting = this.#waiting.get(group) ?? { entries: [], bytes: 0 }
-    this.#waiting.set(group, waiting)
+    const waiting = this.#waiting.getOrInsertComputed(group, () => ({ entries: [], bytes: 0 }))
     waiting.entries.push({ shard, entry })
     waiting.bytes += entry.key.length + entry.value.length
     if (waiting.bytes >= stepBytes) await this.#flush(group)

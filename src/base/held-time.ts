@@ -103,12 +103,7 @@ const detectors = new WeakMap<Runtime, SleepDetector>()
 
 /** Calls the listener soon after the machine resumes from a suspension, whose duration timers do not count. */
 export function onWake(runtime: Runtime, listener: () => void): Cancel {
-  let detector = detectors.get(runtime)
-  if (detector === undefined) {
-    detector = new SleepDetector(runtime)
-    detectors.set(runtime, detector)
-  }
-  return detector.add(listener)
+  return detectors.getOrInsertComputed(runtime, () => new SleepDetector(runtime)).add(listener)
 }
 
 /**

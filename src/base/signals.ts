@@ -55,7 +55,8 @@ export interface Timeout {
   readonly reason: () => unknown
 }
 
-export interface LinkedSignal {
+/** Disposing of it releases it. */
+export interface LinkedSignal extends Disposable {
   readonly signal: AbortSignal
   /** Aborts `signal` directly. */
   abort(reason?: unknown): void
@@ -77,7 +78,7 @@ export function linkSignals(parents: readonly (AbortSignal | undefined)[], timeo
     release()
     controller.abort(reason)
   }
-  const linked = { signal: controller.signal, abort, release }
+  const linked = { signal: controller.signal, abort, release, [Symbol.dispose]: release }
   for (const parent of parents) {
     if (parent === undefined) continue
     if (parent.aborted) {

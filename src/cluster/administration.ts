@@ -507,12 +507,8 @@ export class Administration {
     if (signal?.aborted) throw signal.reason
     const reason = () =>
       new UnavailableError(withReason(`${timeoutMessage} within ${limitMs} ms`, whyWaiting()), 'TIMEOUT')
-    const linked = linkSignals([signal], { runtime, timeoutMs: limitMs, reason })
-    try {
-      await operation(linked.signal)
-    } finally {
-      linked.release()
-    }
+    using linked = linkSignals([signal], { runtime, timeoutMs: limitMs, reason })
+    await operation(linked.signal)
   }
 
   /**

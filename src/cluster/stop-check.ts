@@ -113,7 +113,7 @@ function reasonsNotToStop(map: ClusterMap, nodeId: NodeId, survey: Survey, targe
   const groupsByObstacle = new Map<string, number[]>()
   for (const group of map.groups) {
     const obstacle = obstacleOf(group, nodeId, leaders.get(group.id), survey)
-    if (obstacle !== null) groupsByObstacle.set(obstacle, [...(groupsByObstacle.get(obstacle) ?? []), group.id])
+    if (obstacle !== null) groupsByObstacle.getOrInsert(obstacle, []).push(group.id)
   }
   return Array.from(groupsByObstacle, ([obstacle, groups]) => `${nameGroups(groups)}: ${obstacle}`)
 }

@@ -233,12 +233,7 @@ export class Incarnations {
   }
 
   #slot(group: number): ReplicaSlot {
-    let slot = this.#slots.get(group)
-    if (slot === undefined) {
-      slot = { record: null, isCorrupt: false, queue: this.#lastOnAll }
-      this.#slots.set(group, slot)
-    }
-    return slot
+    return this.#slots.getOrInsertComputed(group, () => ({ record: null, isCorrupt: false, queue: this.#lastOnAll }))
   }
 
   #finishDestroyingLater(slot: ReplicaSlot, record: ReplicaRecord): void {

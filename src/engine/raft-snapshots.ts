@@ -198,8 +198,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
       retained.isHeld = false
       const { runtime } = this.#options
       const isAllowed = () => replica.corruption === null
-      const transfers = this.#verifiedTransfers.get(replica) ?? new Map<NodeId, number>()
-      this.#verifiedTransfers.set(replica, transfers)
+      const transfers = this.#verifiedTransfers.getOrInsertComputed(replica, () => new Map())
       let isVerified = runtime.nowMs() - (transfers.get(peer) ?? Number.NEGATIVE_INFINITY) < retryWindowMs
       const verify = async () => {
         if (!isVerified) await replica.verify('keys')

@@ -151,12 +151,9 @@ export class RaftSnapshotSender {
   #open({ nodeId }: Sender, payload: Uint8Array): Promise<Uint8Array> {
     const { group, minIndex } = decodeOpen(payload)
     const name = `${nodeId} ${group} ${minIndex}`
-    let opening = this.#opening.get(name)
-    if (opening === undefined) {
-      opening = this.#begin(nodeId, group, minIndex).finally(() => this.#opening.delete(name))
-      this.#opening.set(name, opening)
-    }
-    return opening
+    return this.#opening.getOrInsertComputed(name, () =>
+      this.#begin(nodeId, group, minIndex).finally(() => this.#opening.delete(name)),
+    )
   }
 
   async #begin(peer: string, group: number, minIndex: number): Promise<Uint8Array> {

@@ -59,7 +59,7 @@ export class HadoopFiles implements FileSystem {
           into.set((await this.#channel.request('read', [this.#origin + path, position, bytesRead]))[0]!, offset)
         return { bytesRead }
       },
-      close: async () => {},
+      [Symbol.asyncDispose]: async () => {},
     }
   }
 

@@ -15,7 +15,7 @@ export function linkWarnings(reporters: readonly Reporter[]): string[] {
     for (const { node, relay } of brokenLinks) {
       if (relay === null && !reporters.some((other) => other.id === node)) continue
       const source = `${role === 'client' ? 'this client' : id} (${relay === null ? 'no relay' : `relayed by ${relay}`})`
-      sources.set(node, [...(sources.get(node) ?? []), source])
+      sources.getOrInsert(node, []).push(source)
     }
   return Array.from(sources, ([node, names]) => `node ${node} cannot be reached directly from ${names.join(', ')}`)
 }

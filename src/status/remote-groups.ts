@@ -131,8 +131,7 @@ export class RemoteGroups {
     const members = rotate(router.membersOf(group), pass).filter((member) => member !== nodeId)
     const seen: Response[] = []
     const reported = await hedge(runtime, nextMemberMs, members, async (member) => {
-      if (!responses.has(member)) responses.set(member, this.#ask(member))
-      const response = await responses.get(member)!
+      const response = await responses.getOrInsertComputed(member, () => this.#ask(member))
       seen.push(response)
       return typeof response === 'string' ? undefined : response.get(group)
     })

@@ -58,7 +58,8 @@ export class Declaration {
   ): Promise<Result> {
     checkTimeout('timeoutMs', timeoutMs)
     const timeout = { runtime: this.definition.runtime, timeoutMs, reason: () => this.#timeout(read, timeoutMs) }
-    const { signal, release } = linkSignals([closed, this.signal, own], timeout)
+    using linked = linkSignals([closed, this.signal, own], timeout)
+    const { signal } = linked
     const read: Read = { signal, isStale, awaited: undefined }
     try {
       signal.throwIfAborted()
@@ -66,8 +67,6 @@ export class Declaration {
     } catch (error) {
       if (isFinal(error)) this.end(error)
       throw error
-    } finally {
-      release()
     }
   }
 

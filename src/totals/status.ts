@@ -25,10 +25,10 @@ export async function statusOfTotals(kv: KV, record: TotalsRecord, wait: WaitOpt
 export async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: WaitOptions): Promise<number | null> {
   const timeoutMs = wait.timeoutMs ?? workOf(kv).requestTimeoutMs
   const failure = `The lag of the ${describeTotals(view, name)} was not measured`
-  const { signal, release } = signalOf({ ...wait, timeoutMs }, runtimeOf(kv), failure)
+  using limited = signalOf({ ...wait, timeoutMs }, runtimeOf(kv), failure)
   let lag = 0
   try {
-    await using watch = watchOwn(kv, { prefix: view, cursor: cursor!, signal })
+    await using watch = watchOwn(kv, { prefix: view, cursor: cursor!, signal: limited.signal })
     const { promise: isFull, resolve } = Promise.withResolvers<void>()
     const ended = watch.consume((changes) => {
       lag += changes.length
@@ -39,7 +39,5 @@ export async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: 
   } catch (error) {
     if (isHistoryGone(error)) return null
     throw error
-  } finally {
-    release()
   }
 }

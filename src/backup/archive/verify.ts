@@ -24,25 +24,21 @@ type IntactPoint = SegmentInfo & { readonly chainStart: number; readonly covered
 export async function verifyArchive(from: string, options: VerifyArchiveOptions): Promise<TimelineReport[]> {
   const source = { ...options, from }
   checkRestoreSource(source)
-  const { signal, release } = signalOf(options, systemRuntime, 'The archive was not verified')
-  try {
-    const verified = new Map<Listing, TimelineReport>()
-    for (const timeline of await findTimelines(source, signal)) {
-      const listing = await listTimeline(timeline)
-      verified.set(listing, await verify(listing))
-    }
-    const origins = originsIn([...verified.keys()])
-    const reports = [...verified].map(([listing, report]) => {
-      const origin = origins.get(listing)
-      return {
-        ...report,
-        ...(origin && { parent: { timeline: origin.listing.timeline.name, atMs: origin.point.atMs } }),
-      }
-    })
-    return reports.sort((left, right) => (left.periods[0]?.fromMs ?? 0) - (right.periods[0]?.fromMs ?? 0))
-  } finally {
-    release()
+  using limited = signalOf(options, systemRuntime, 'The archive was not verified')
+  const verified = new Map<Listing, TimelineReport>()
+  for (const timeline of await findTimelines(source, limited.signal)) {
+    const listing = await listTimeline(timeline)
+    verified.set(listing, await verify(listing))
   }
+  const origins = originsIn([...verified.keys()])
+  const reports = [...verified].map(([listing, report]) => {
+    const origin = origins.get(listing)
+    return {
+      ...report,
+      ...(origin && { parent: { timeline: origin.listing.timeline.name, atMs: origin.point.atMs } }),
+    }
+  })
+  return reports.sort((left, right) => (left.periods[0]?.fromMs ?? 0) - (right.periods[0]?.fromMs ?? 0))
 }
 
 const describe = (error: Error & { readonly problem?: string }) => error.problem ?? error.message

@@ -53,8 +53,7 @@ export class LeaderColocation {
       rates.set(group, rate)
       if (!rate.isBusy || leader === null) continue
       const members = membersOf(group).join()
-      const counts = this.#leaders.get(members) ?? new Map<NodeId, number>()
-      this.#leaders.set(members, counts)
+      const counts = this.#leaders.getOrInsertComputed(members, () => new Map())
       counts.set(nodeOf(leader), (counts.get(nodeOf(leader)) ?? 0) + 1)
     }
     this.#rates = rates

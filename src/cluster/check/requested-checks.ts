@@ -42,14 +42,11 @@ export class RequestedChecks {
     if (groups?.length === 0) throw new InvalidArgumentError('Expected `groups` to contain at least one group')
     const reason = () =>
       new UnavailableError(withReason(`The check did not end within ${timeoutMs} ms`, whyWaiting()), 'TIMEOUT')
-    const { signal, release } = linkSignals([options.signal, this.#closing.signal], { runtime, timeoutMs, reason })
-    try {
-      const chosen = groups && [...new Set(groups)]
-      await this.#refreshMap(signal)
-      return await this.#run(this.#select(chosen), { isBackground: false, repair, signal, onProgress })
-    } finally {
-      release()
-    }
+    using limited = linkSignals([options.signal, this.#closing.signal], { runtime, timeoutMs, reason })
+    const { signal } = limited
+    const chosen = groups && [...new Set(groups)]
+    await this.#refreshMap(signal)
+    return await this.#run(this.#select(chosen), { isBackground: false, repair, signal, onProgress })
   }
 
   /** Reads the latest map if the meta group is available. A node that is still bootstrapping has no other. */

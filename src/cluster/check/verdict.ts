@@ -68,8 +68,7 @@ export function votersIn(
 /** Returns how the replicas of one comparison differ, or null if they do not. */
 export function differenceOf(group: number, replicas: readonly ReplicaCheck[]): ReplicaDifference | null {
   const byDigest = new Map<string, NodeId[]>()
-  for (const { node, digest } of replicas)
-    if (digest !== undefined) byDigest.set(digest, [...(byDigest.get(digest) ?? []), node])
+  for (const { node, digest } of replicas) if (digest !== undefined) byDigest.getOrInsert(digest, []).push(node)
   const sets = [...byDigest.values()].sort((one, other) => other.length - one.length)
   return sets.length < 2 ? null : { group, sets, hasMajority: isMajority(sets[0]!.length, replicas.length) }
 }

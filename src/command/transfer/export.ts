@@ -107,22 +107,18 @@ async function* backupBlocks(backup: AsyncIterable<Uint8Array>): Blocks {
 
 async function* snapshotBlocks(kv: Store, prefix: Buffer, selection: Selection, wait: WaitOptions): Blocks {
   const { indexedViewsIn } = await import('../../view/indexes/stored-indexes.js')
-  const snapshot = (await kv.snapshot({ prefix, ...wait })) as OpenSnapshot
-  try {
-    for (const view of (await indexedViewsIn(kv, { prefix }, wait)).keys()) selection.noteIndexes(view)
-    for await (const entries of chunksOf(
-      snapshot.scan(wait),
-      blockBytes,
-      ({ key, value }) => key.length + value.length,
-    )) {
-      const keys = entries.map(({ key }) => key)
-      yield (await snapshot.expiries(keys, wait)).map((found, at) => {
-        const { ttlMs, isLeased } = found!
-        return { ...entries[at]!, expiry: isLeased ? 'lease' : Number.isFinite(ttlMs) ? ttlMs : undefined }
-      })
-    }
-  } finally {
-    await snapshot.close()
+  await using snapshot = (await kv.snapshot({ prefix, ...wait })) as OpenSnapshot
+  for (const view of (await indexedViewsIn(kv, { prefix }, wait)).keys()) selection.noteIndexes(view)
+  for await (const entries of chunksOf(
+    snapshot.scan(wait),
+    blockBytes,
+    ({ key, value }) => key.length + value.length,
+  )) {
+    const keys = entries.map(({ key }) => key)
+    yield (await snapshot.expiries(keys, wait)).map((found, at) => {
+      const { ttlMs, isLeased } = found!
+      return { ...entries[at]!, expiry: isLeased ? 'lease' : Number.isFinite(ttlMs) ? ttlMs : undefined }
+    })
   }
 }
 

@@ -396,11 +396,7 @@ export class TaskTable {
     for (const { id: map, output, split } of this.#maps) {
       if (stageOf(split) !== stage) continue
       if (output === undefined) throw new Error(`The runs of map-${map} were requested before it is done`)
-      let node = numbers.get(output.nodeId)
-      if (node === undefined) {
-        node = nodes.push(output.nodeId) - 1
-        numbers.set(output.nodeId, node)
-      }
+      const node = numbers.getOrInsertComputed(output.nodeId, () => nodes.push(output.nodeId) - 1)
       for (const [segment, { lengths, checksums }] of output.segments.entries()) {
         const length = lengths[part] ?? 0
         if (length > 0)

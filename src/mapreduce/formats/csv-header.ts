@@ -70,7 +70,7 @@ function guess(sample: Buffer, rules: CsvRules): Guess | undefined {
   const rows = sampleOf(sample, rules)
   const multiCell = rows.filter((row) => row.cells.length > 1 && filledCells(row) > 0)
   const byWidth = new Map<number, Row[]>()
-  for (const row of multiCell) byWidth.set(row.cells.length, [...(byWidth.get(row.cells.length) ?? []), row])
+  for (const row of multiCell) byWidth.getOrInsert(row.cells.length, []).push(row)
   let [usual] = byWidth.values()
   if (usual === undefined) return undefined
   // Lines above a table may share a width too. If two widths are equally frequent, the later one wins.

@@ -24,32 +24,28 @@ export async function* readPairs(path: string): AsyncGenerator<Pair> {
 
 /** Yields the pairs of a file in one batch per window. Keys and values are views of the window. */
 export async function* readPairBatches(path: string): AsyncGenerator<readonly Pair[]> {
-  const file = await open(path, 'r')
-  try {
-    let rest: Buffer = Buffer.alloc(0)
+  await using file = await open(path, 'r')
+  let rest: Buffer = Buffer.alloc(0)
+  for (;;) {
+    // The read size doubles while a pair is incomplete, so that a large pair is copied only a few times.
+    const window = Buffer.allocUnsafe(Math.max(windowBytes, rest.length))
+    const { bytesRead } = await file.read(window, 0, window.length)
+    if (bytesRead === 0) break
+    const bytes =
+      rest.length === 0 ? window.subarray(0, bytesRead) : Buffer.concat([rest, window.subarray(0, bytesRead)])
+    const pairs: Pair[] = []
+    let at = 0
     for (;;) {
-      // The read size doubles while a pair is incomplete, so that a large pair is copied only a few times.
-      const window = Buffer.allocUnsafe(Math.max(windowBytes, rest.length))
-      const { bytesRead } = await file.read(window, 0, window.length)
-      if (bytesRead === 0) break
-      const bytes =
-        rest.length === 0 ? window.subarray(0, bytesRead) : Buffer.concat([rest, window.subarray(0, bytesRead)])
-      const pairs: Pair[] = []
-      let at = 0
-      for (;;) {
-        const key = slice(bytes, at)
-        const value = key === undefined ? undefined : slice(bytes, key.end)
-        if (key === undefined || value === undefined) break
-        pairs.push({ key: key.bytes, value: value.bytes })
-        at = value.end
-      }
-      yield pairs
-      rest = bytes.subarray(at)
+      const key = slice(bytes, at)
+      const value = key === undefined ? undefined : slice(bytes, key.end)
+      if (key === undefined || value === undefined) break
+      pairs.push({ key: key.bytes, value: value.bytes })
+      at = value.end
     }
-    if (rest.length > 0) throw new CorruptionError(`The output part ${path} ends in the middle of a pair`)
-  } finally {
-    await file.close()
+    yield pairs
+    rest = bytes.subarray(at)
   }
+  if (rest.length > 0) throw new CorruptionError(`The output part ${path} ends in the middle of a pair`)
 }
 
 /** Reads length-prefixed bytes at an offset. Returns undefined if they are incomplete. */

@@ -33,10 +33,9 @@ export function remoteStats(kind: string, size: number, mtimeMs: number): FileSt
   return { size, mtimeMs, ino: Number.NaN, ...tests }
 }
 
-export interface ReadHandle {
+export interface ReadHandle extends AsyncDisposable {
   stat(): Promise<FileStats>
   read(into: Uint8Array, offset: number, length: number, position: number): Promise<{ bytesRead: number }>
-  close(): Promise<void>
 }
 
 export interface FileSystem {
@@ -88,16 +87,12 @@ const chunkBytes = 64 * 1024
 
 /** Yields the first `size` bytes of a file, or all of them. */
 export async function* chunksOf(file: FileLocation, size = Number.POSITIVE_INFINITY): AsyncGenerator<Buffer> {
-  const handle = await openFile(file)
-  try {
-    for (let position = 0; position < size;) {
-      const chunk = Buffer.allocUnsafe(Math.min(chunkBytes, size - position))
-      const { bytesRead } = await handle.read(chunk, 0, chunk.length, position)
-      if (bytesRead === 0) return
-      position += bytesRead
-      yield chunk.subarray(0, bytesRead)
-    }
-  } finally {
-    await handle.close()
+  await using handle = await openFile(file)
+  for (let position = 0; position < size;) {
+    const chunk = Buffer.allocUnsafe(Math.min(chunkBytes, size - position))
+    const { bytesRead } = await handle.read(chunk, 0, chunk.length, position)
+    if (bytesRead === 0) return
+    position += bytesRead
+    yield chunk.subarray(0, bytesRead)
   }
 }

@@ -156,15 +156,11 @@ async function readText(fs: FileSystem, path: string): Promise<string> {
   const { size } = await fs.stat(path)
   if (size === 0 || size > maxMetadataBytes) throw new RangeError(`${path} has ${size} bytes`)
   const bytes = Buffer.alloc(size)
-  const file = await fs.open(path, constants.O_RDONLY)
-  try {
-    for (let at = 0; at < size;) {
-      const { bytesRead } = await file.read(bytes, at, size - at, at)
-      if (bytesRead === 0) throw new RangeError(`${path} was truncated`)
-      at += bytesRead
-    }
-  } finally {
-    await file.close()
+  await using file = await fs.open(path, constants.O_RDONLY)
+  for (let at = 0; at < size;) {
+    const { bytesRead } = await file.read(bytes, at, size - at, at)
+    if (bytesRead === 0) throw new RangeError(`${path} was truncated`)
+    at += bytesRead
   }
   return bytes.toString()
 }

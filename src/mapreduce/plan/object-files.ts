@@ -101,7 +101,7 @@ export class ObjectFiles implements FileSystem {
       if (/^\.{0,2}$/.test(name))
         throw new Error(`some keys begin with "${key}${full}": rename them to have no empty, "." or ".." part`)
       const stats = name === full ? statsOf(listed) : directoryStats
-      if (!this.#known.has(url + full)) this.#known.set(url + full, stats)
+      this.#known.getOrInsert(url + full, stats)
       if (!entries.get(name)?.isDirectory()) entries.set(name, { ...stats, name })
       if (entries.size === maxEntries) return [...entries.values()]
     }
@@ -130,6 +130,6 @@ export class ObjectFiles implements FileSystem {
       into.set(found, offset)
       return { bytesRead: found.length }
     }
-    return { stat: async () => stats, read, close: async () => {} }
+    return { stat: async () => stats, read, [Symbol.asyncDispose]: async () => {} }
   }
 }

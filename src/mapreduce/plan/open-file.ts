@@ -36,14 +36,10 @@ export class OpenFile {
     signal: AbortSignal,
     divide: (file: OpenFile) => AsyncGenerator<Piece>,
   ): AsyncGenerator<Piece> {
-    const handle = await openFile(state).catch((cause) => unreadable(state.path, cause))
-    try {
-      const file = new OpenFile(state, handle, signal)
-      if ((await file.read(0, 3)).toString() === '\ufeff') file.textStart = 3
-      yield* divide(file)
-    } finally {
-      await handle.close()
-    }
+    await using handle = await openFile(state).catch((cause) => unreadable(state.path, cause))
+    const file = new OpenFile(state, handle, signal)
+    if ((await file.read(0, 3)).toString() === '\ufeff') file.textStart = 3
+    yield* divide(file)
   }
 
   /** Reads `length` bytes, or up to the end of the file. The result is a view of `spare`, if that is large enough. */

@@ -212,16 +212,12 @@ async function readPiece({ file }: Piece, into: Uint8Array, position: number): P
     // A file that was there when the job was planned, and is gone now, has changed.
     return isMissing(file.path, cause) ? changed(file.path, cause) : unreadable(file.path, cause)
   }
-  const handle = await openFile(file).catch(failed)
-  try {
-    const found = await handle.stat().catch(failed)
-    if (!found.isFile() || !isAsPlanned(file, found)) changed(file.path)
-    for (let done = 0; done < into.length;) {
-      const { bytesRead } = await handle.read(into, done, into.length - done, position + done).catch(failed)
-      if (bytesRead === 0) changed(file.path)
-      done += bytesRead
-    }
-  } finally {
-    await handle.close()
+  await using handle = await openFile(file).catch(failed)
+  const found = await handle.stat().catch(failed)
+  if (!found.isFile() || !isAsPlanned(file, found)) changed(file.path)
+  for (let done = 0; done < into.length;) {
+    const { bytesRead } = await handle.read(into, done, into.length - done, position + done).catch(failed)
+    if (bytesRead === 0) changed(file.path)
+    done += bytesRead
   }
 }

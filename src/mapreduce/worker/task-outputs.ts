@@ -174,15 +174,11 @@ export class TaskOutputs {
  */
 async function readRange(path: string, into: Uint8Array, position: number): Promise<void> {
   try {
-    const file = await open(path, 'r')
-    try {
-      for (let done = 0; done < into.length;) {
-        const { bytesRead } = await file.read(into, done, into.length - done, position + done)
-        if (bytesRead === 0) throw new Error('the file has been truncated')
-        done += bytesRead
-      }
-    } finally {
-      await file.close()
+    await using file = await open(path, 'r')
+    for (let done = 0; done < into.length;) {
+      const { bytesRead } = await file.read(into, done, into.length - done, position + done)
+      if (bytesRead === 0) throw new Error('the file has been truncated')
+      done += bytesRead
     }
   } catch (cause) {
     throw new QuorateError('NO_OUTPUT', `A stored task output cannot be read: ${messageOf(cause)}`, false, { cause })

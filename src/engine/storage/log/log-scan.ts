@@ -93,8 +93,7 @@ export class LogScan {
       .filter(({ term, kind }, at) => kind === EntryKind.configuration || term !== entries[at - 1]?.term)
       // A view would keep the whole file in memory.
       .map((entry) => ({ ...entry, data: entry.kind === EntryKind.configuration ? Buffer.from(entry.data) : noData }))
-    const found = this.#found.get(record.group) ?? []
-    this.#found.set(record.group, found)
+    const found = this.#found.getOrInsertComputed(record.group, () => [])
     const [firstIndex, lastIndex] = [entries[0]!.index, entries.at(-1)!.index]
     found.push({ segment, segmentNumber, record, run, firstIndex, lastIndex, landmarks })
   }
