@@ -196,29 +196,26 @@ export async function cancelRemoteJob(
 ): Promise<JobResult | undefined> {
   const { kv, messenger, runtime, jobId, timing, peers } = options
   const payload = cancelRequest.encode({ jobId, reason: reason.slice(0, 10_000) })
-  const { signal, release } = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
+  using limited = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
+  const { signal } = limited
   const sendCancel = ({ address }: { readonly address: string }): Promise<unknown> =>
     messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
   const takeoverDeadlineMs = runtime.nowMs() + timing.record.claimMs + 2 * timing.nodeTimeoutMs
-  try {
-    for (let hasBroadcast = false; !signal.aborted;) {
-      const record = await readRecord(kv, jobId, signal).catch(() => undefined)
-      if (record?.end !== undefined) return await readOutcome(kv, jobId, record.end, signal).catch(() => undefined)
-      if (record?.owner !== undefined) await sendCancel(record.owner)
-      else if (!hasBroadcast) {
-        // A node may be running the job without having recorded its ownership yet.
-        await Promise.all(peers().map(sendCancel))
-        hasBroadcast = true
-      } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'process'))
-        return undefined
-      // No node may ever be able to continue the job, which would then keep its id and its view for a week.
-      else if (record?.orphan && !record.orphan.spec.commit && runtime.nowMs() > takeoverDeadlineMs)
-        await endOrphan(options, record.orphan, reason).catch(() => {})
-      // If another node takes the job over, the next iteration sends the request to that node.
-      await pause(runtime, timing.heartbeatMs / 4)
-    }
-  } finally {
-    release()
+  for (let hasBroadcast = false; !signal.aborted;) {
+    const record = await readRecord(kv, jobId, signal).catch(() => undefined)
+    if (record?.end !== undefined) return await readOutcome(kv, jobId, record.end, signal).catch(() => undefined)
+    if (record?.owner !== undefined) await sendCancel(record.owner)
+    else if (!hasBroadcast) {
+      // A node may be running the job without having recorded its ownership yet.
+      await Promise.all(peers().map(sendCancel))
+      hasBroadcast = true
+    } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'process'))
+      return undefined
+    // No node may ever be able to continue the job, which would then keep its id and its view for a week.
+    else if (record?.orphan && !record.orphan.spec.commit && runtime.nowMs() > takeoverDeadlineMs)
+      await endOrphan(options, record.orphan, reason).catch(() => {})
+    // If another node takes the job over, the next iteration sends the request to that node.
+    await pause(runtime, timing.heartbeatMs / 4)
   }
   throw new OutcomeUnknownError(
     `No node could be reached to cancel job ${jobId}, so it may still be running: cancel it again later`,

@@ -127,7 +127,7 @@ export class Router implements Ownership {
     if (this.#owners.length !== map.shards) {
       this.#owners = Array.from({ length: map.shards }, (_, shard) => ({ group: initialGroupOf(map, shard), epoch: 0 }))
       this.#initialShardsOf.clear()
-      for (const [shard, { group }] of this.#owners.entries()) addTo(this.#initialShardsOf, group, shard)
+      for (const [shard, { group }] of this.#owners.entries()) this.#initialShardsOf.getOrInsert(group, []).push(shard)
       this.#shardsOf = null
     }
     this.#setOwners((map.moved ?? []).map(({ shard, group, epoch }) => [shard, { group, epoch }]))
@@ -249,7 +249,8 @@ export class Router implements Ownership {
   get #shardsByGroup(): Map<number, number[]> {
     if (this.#shardsOf === null) {
       this.#shardsOf = new Map()
-      for (let shard = 0; shard < this.#owners.length; shard++) addTo(this.#shardsOf, this.groupOf(shard), shard)
+      for (let shard = 0; shard < this.#owners.length; shard++)
+        this.#shardsOf.getOrInsert(this.groupOf(shard), []).push(shard)
     }
     return this.#shardsOf
   }
@@ -258,7 +259,7 @@ export class Router implements Ownership {
   groupShards(shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     if (shards === undefined) return this.#shardsByGroup
     const byGroup = new Map<number, number[]>()
-    for (const shard of shards) addTo(byGroup, this.groupOf(shard), shard)
+    for (const shard of shards) byGroup.getOrInsert(this.groupOf(shard), []).push(shard)
     return byGroup
   }
 
@@ -328,10 +329,4 @@ export class Router implements Ownership {
       )
     )?.id
   }
-}
-
-function addTo(shards: Map<number, number[]>, group: number, shard: number): void {
-  const list = shards.get(group)
-  if (list === undefined) shards.set(group, [shard])
-  else list.push(shard)
 }

@@ -51,17 +51,15 @@ export async function restoreKeys(
   options: Options,
 ): Promise<RestoreKeysSummary> {
   const target = targetOf(storeOrView, options)
-  const limited = signalOf(options, runtimeOf(target.kv), 'The keys were not restored')
-  const { signal, release } = linkSignals([limited.signal, closingSignals.get(target.kv)])
+  using limited = signalOf(options, runtimeOf(target.kv), 'The keys were not restored')
+  using linked = linkSignals([limited.signal, closingSignals.get(target.kv)])
+  const { signal } = linked
   try {
     return await new RangeRestore(target, options, signal).run(input)
   } catch (error) {
     // An aborted write reports an unknown outcome, which does not matter to a call that can be repeated.
     signal.throwIfAborted()
     throw error
-  } finally {
-    release()
-    limited.release()
   }
 }
 
@@ -92,7 +90,7 @@ class RangeRestore {
       const summary = await this.#read(input)
       if (format?.hasParts) await checkCoveredTypes(kv, format, { ...this.#options, ...this.#wait })
       const views = await indexedViewsIn(kv, bounds, this.#wait)
-      for (const view of this.#savedViews) if (!views.has(view)) views.set(view, emptyCatalog)
+      for (const view of this.#savedViews) views.getOrInsert(view, emptyCatalog)
       const catalog = (set && views.get(set.format.encodedPrefix)) ?? emptyCatalog
       if (set !== undefined) views.delete(set.format.encodedPrefix)
       await this.#compare(catalog, views)

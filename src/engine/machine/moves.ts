@@ -299,9 +299,7 @@ export class Moves {
 
   /** Registers a callback for when an arriving shard is installed or refused. A later `wake` calls it. */
   whenSettled(shard: number, callback: () => void): void {
-    const waiting = this.#waiting.get(shard)
-    if (waiting === undefined) this.#waiting.set(shard, [callback])
-    else waiting.push(callback)
+    this.#waiting.getOrInsert(shard, []).push(callback)
   }
 
   /** Calls the callbacks whose shards were installed or refused by the entries applied so far. */

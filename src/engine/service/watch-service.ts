@@ -211,11 +211,7 @@ export class WatchService {
     const untilMs = (shard: number) => (machine.runs.isLacking(shard) ? 0 : machine.historyUntilMs(shard))
     const due = positions.map(({ shard }) => shard).filter((shard) => untilMs(shard) < timeMs + this.#historyKeepMs / 2)
     if (due.length === 0) return null
-    let retaining = this.#retaining.get(replica)
-    if (retaining === undefined) {
-      retaining = new Map()
-      this.#retaining.set(replica, retaining)
-    }
+    const retaining = this.#retaining.getOrInsertComputed(replica, () => new Map())
     for (const shard of due) if (!retaining.has(shard)) retaining.set(shard, this.#nextEntry(replica, retaining))
     const ended = due.find((shard) => untilMs(shard) <= timeMs)
     return ended === undefined ? null : retaining.get(ended)!

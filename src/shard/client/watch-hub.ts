@@ -147,10 +147,7 @@ export class WatchHub implements WatchGroupHost {
     if (this.#shards !== shards()) {
       this.#shards = shards()
       const all = new Map<number, number[]>()
-      for (let shard = 0; shard < this.#shards; shard++) {
-        const group = groupOf(shard)
-        all.set(group, [...(all.get(group) ?? []), shard])
-      }
+      for (let shard = 0; shard < this.#shards; shard++) all.getOrInsert(groupOf(shard), []).push(shard)
       this.#allShards = all
     }
     return this.#allShards
@@ -163,12 +160,7 @@ export class WatchHub implements WatchGroupHost {
   }
 
   group(group: number): WatchGroup {
-    let found = this.#groups.get(group)
-    if (found === undefined) {
-      found = new WatchGroup(this, group, () => this.#groups.delete(group))
-      this.#groups.set(group, found)
-    }
-    return found
+    return this.#groups.getOrInsertComputed(group, () => new WatchGroup(this, group, () => this.#groups.delete(group)))
   }
 
   get groupCount(): number {

@@ -177,8 +177,7 @@ export class KeyLocks {
 
   /** Registers a callback for when a lock is gone. Returns a function that cancels it. */
   whenUnlocked({ holder }: Lock, callback: () => void): () => void {
-    const callbacks = this.#waiting.get(holder) ?? new Set()
-    this.#waiting.set(holder, callbacks.add(callback))
+    const callbacks = this.#waiting.getOrInsertComputed(holder, () => new Set()).add(callback)
     return () => callbacks.delete(callback)
   }
 
