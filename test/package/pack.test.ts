@@ -258,7 +258,7 @@ describe('the packed package', function () {
         })
     })
 
-  it("runs quorate's build of LevelDB, whose licences it contains, and can compile it again", async () => {
+  it("runs quorate's build of LevelDB, whose licences it contains, and can compile it again without a static C++ library", async () => {
     const native = join(project, 'node_modules/quorate/dist/native')
     expect(readFileSync(join(native, 'LICENSES.txt'), 'utf8')).to.include('The LevelDB Authors')
     const program = `await (await (await import('quorate')).openLocal({ location: 'own-build' })).close()`
@@ -268,7 +268,8 @@ describe('the packed package', function () {
     expect(await open().catch(String)).to.include('quorate compile')
     // Optimization would be most of the cost, and the project's own build has compiled the same code with it.
     const CXX = join(tempDirectory, 'unoptimized')
-    writeFileSync(CXX, `#!/bin/sh\nexec ${process.env.CXX || 'c++'} "$@" -O0\n`, { mode: 0o755 })
+    const lackStaticLibrary = 'case "$*" in *-static-libstdc++*) exit 1 ;; esac'
+    writeFileSync(CXX, `#!/bin/sh\n${lackStaticLibrary}\nexec ${process.env.CXX || 'c++'} "$@" -O0\n`, { mode: 0o755 })
     await run(['npx', 'quorate', 'compile'], project, { CXX })
     await open()
   })
