@@ -114,7 +114,8 @@ describe('hazards between core, host and state machine', () => {
     withEngine(['b'], async (fixture) => {
       await until(() => fixture.status.role === 'leader' && fixture.status.commitIndex > 0)
       const replica = fixture.engine.host.replica(1)!
-      const index = replica.core.lastIndex + 1
+      // The entry of the run precedes the write.
+      const index = replica.core.lastIndex + 2
       await replica.beginInstall()
       const applied = Buffer.alloc(8)
       applied.writeUInt32BE(index, 4)

@@ -202,7 +202,8 @@ describe('Host', () => {
             },
         )
         replica.propose(putBatch(1, 'lone', 'put'), () => {})
-        await until(() => fixture.status.durableIndex === 3)
+        // The entry of the run precedes it.
+        await until(() => fixture.status.durableIndex === 4)
         expect(wasSentFirst).to.equal(true)
         wakes = 0
         acknowledge(fixture, 'a')

@@ -248,7 +248,8 @@ describe('a snapshot installed into a replica', () => {
         const answers: unknown[] = []
         for (let sequence = 1; sequence <= 3; sequence++)
           replica.propose(putBatch(sequence, 'mine', 'value'), (_results, refusal) => answers.push(refusal))
-        await until(() => core.lastIndex === 4)
+        // The entries of the term and of the run precede them.
+        await until(() => core.lastIndex === 5)
         const term = core.term + 1
         fixture.receive({ type: 'heartbeat', from: 'c', to: 'b', term, commitIndex: 0, round: 1 })
         await install(fixture, { ...snapshot, manifest: { ...snapshot.manifest, term } })

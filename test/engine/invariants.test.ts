@@ -50,7 +50,7 @@ function withVictim(run: (victim: Victim) => Promise<void>): Promise<void> {
       const replica = world.engines.get('a')!.host.replica(group)!
       world.write()
       await world.timeUntil(() => replica.machine.revisionOf(shard) === 1)
-      expect(replica).to.include({ appliedIndex: 2, flushedIndex: 0 })
+      expect(replica).to.include({ appliedIndex: 3, flushedIndex: 0 })
       const store = instanceBehind<StateStore>(
         (seams, found) => seams.replaceGetter(StateStore, 'appliedIndex', (each) => found.push(each)),
         () => replica.appliedIndex,
@@ -101,14 +101,14 @@ const areasOf = (store: StateStore) =>
 
 /** The bugs, by the message of the assertion that must catch them. */
 const bugs: Record<string, (victim: Victim) => void> = {
-  'Entry 4 must not be applied directly after entry 2': (victim) => applyInstead(victim, [4]),
-  'Entry 2 must not be applied directly after entry 2': (victim) => applyInstead(victim, [2]),
-  'Entry 4 must not be applied while the commit index is 3': (victim) => applyInstead(victim, [3, 4]),
-  'The applied index must not fall from 2 to 1': ({ world, store }) => {
+  'Entry 5 must not be applied directly after entry 3': (victim) => applyInstead(victim, [5]),
+  'Entry 3 must not be applied directly after entry 3': (victim) => applyInstead(victim, [3]),
+  'Entry 5 must not be applied while the commit index is 4': (victim) => applyInstead(victim, [4, 5]),
+  'The applied index must not fall from 3 to 1': ({ world, store }) => {
     store.advance = store.advance.bind(store, 1)
     world.write()
   },
-  'A flush needs a log that is durable up to index 2, not 1': ({ replica: { core, machine } }) => {
+  'A flush needs a log that is durable up to index 3, not 1': ({ replica: { core, machine } }) => {
     const status = core.status.bind(core)
     machine.saveShards = () => {
       core.status = () => ({ ...status(), durableIndex: 1 })
@@ -131,7 +131,7 @@ const bugs: Record<string, (victim: Victim) => void> = {
     sendUnwritten(victim, { type: 'vote-reply', granted: false, term: 9 }),
   'A vote must be durable before it is sent': (victim) => sendUnwritten(victim, { type: 'vote-reply', granted: true }),
   'Entries must be durable before they are acknowledged': (victim) => {
-    sendUnwritten(victim, { type: 'append-reply', accepted: true, matchIndex: 3 })
+    sendUnwritten(victim, { type: 'append-reply', accepted: true, matchIndex: 4 })
     victim.world.write()
   },
   'Proposals must enter the log in index order': (victim) => {
@@ -257,7 +257,7 @@ describe('the assertions of a replica', () => {
     withVictim(async ({ store }) => {
       const install = () => store.install(1, new Uint8Array(0), () => {})
       const first = install()
-      expect(() => store.advance(3)).to.throw(InvariantError, 'while a Raft snapshot is being installed')
+      expect(() => store.advance(4)).to.throw(InvariantError, 'while a Raft snapshot is being installed')
       expect(await failureOf(install())).to.be.instanceOf(InvariantError)
       await first
     }))

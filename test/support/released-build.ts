@@ -1,14 +1,14 @@
 /**
  * Names the released commits, and takes them from the repository's history for tests that compare them with the current
- * code. A build is transpiled without type checks, uses the installed dependencies, and is cached in
- * `node_modules/.cache`.
+ * code. A build is transpiled without type checks, uses the installed dependencies and this build's
+ * LevelDB, and is cached in `node_modules/.cache`.
  *
  * Invariant: a directory appears in the cache complete or not at all, even if several test files make it at once.
  */
 import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
-import { mkdir, mkdtemp, readdir, rename, rm } from 'node:fs/promises'
-import { join } from 'node:path'
+import { mkdir, mkdtemp, readdir, rename, rm, symlink } from 'node:fs/promises'
+import { join, relative } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { promisify } from 'node:util'
 import * as index from '../../src/index.js'
@@ -47,7 +47,7 @@ export interface ReleasedBuild extends Build {
 
 /** Imports the build of a commit. The test is not run if the commit is unavailable, as in a shallow clone. */
 export async function releasedBuild(context: Mocha.Context, commit: string): Promise<ReleasedBuild> {
-  await releasedFiles(context, commit, { paths: ['src', 'package.json'], prepare: transpile })
+  await releasedFiles(context, commit, { paths: ['src', 'package.json'], prepare: build })
   const load = (file: string) => import(pathToFileURL(join(cache, commit, 'dist/src', file)).href)
   const entryPoints = ['index.js', 'queue/index.js', 'transport/memory.js', 'transport/tcp.js']
   return Object.assign({ load }, ...(await Promise.all(entryPoints.map(load))))
@@ -88,11 +88,17 @@ export async function commitFiles(commit: string, extract: Extract): Promise<str
   return directory
 }
 
+/** Makes the sources of an extract runnable. */
+export async function build(directory: string): Promise<void> {
+  await transpile(directory)
+  await symlink(relative(join(directory, 'dist'), join(repository, 'dist/native')), join(directory, 'dist/native'))
+}
+
 /** Compiles a subdirectory of an extract into its `dist`. */
 export async function transpile(directory: string, sources = 'src'): Promise<void> {
-  const { build } = await import('esbuild')
+  const esbuild = await import('esbuild')
   const files = await readdir(join(directory, sources), { recursive: true })
-  await build({
+  await esbuild.build({
     entryPoints: files.filter((file) => /(?<!\.d)\.ts$/.test(file)).map((file) => join(directory, sources, file)),
     outbase: directory,
     outdir: join(directory, 'dist'),

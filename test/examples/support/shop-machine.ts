@@ -12,7 +12,7 @@ import { SmallDisk } from '../../processes/support/small-disk.js'
 import { type ExitStatus, isRunning, killChild, spawnChild } from '../../support/child.js'
 import { until } from '../../support/conditions.js'
 import type { Reaper } from '../../support/reaper.js'
-import { lastRelease, releaseCommits, releasedFiles, transpile } from '../../support/released-build.js'
+import { build, lastRelease, releaseCommits, releasedFiles, transpile } from '../../support/released-build.js'
 
 const run = promisify(execFile)
 const currentShop = fileURLToPath(new URL('../../../examples/shop/server.js', import.meta.url))
@@ -26,7 +26,8 @@ export async function releasedPrograms(context: Mocha.Context): Promise<{ comman
     name: 'shop-server',
     paths: ['src', 'examples/shop', 'package.json'],
     async prepare(directory) {
-      for (const sources of ['src', 'examples']) await transpile(directory, sources)
+      await build(directory)
+      await transpile(directory, 'examples')
       await symlink('src', join(directory, 'dist/bundle'))
     },
   })

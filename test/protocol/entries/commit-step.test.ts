@@ -31,17 +31,18 @@ const [id, name, number] = [text(16, 16), text(1, 5), fc.maxSafeNat()]
 const ticket = fc.record({ number: fc.integer({ min: 1 }), owner: id }, plain)
 const range = { gte: text(0, 5), lt: fc.option(name) }
 const expiry = fc.oneof(fc.constantFrom(undefined, keepExpiry), fc.integer({ min: 1 }), bytes(16, 16))
-const write = fc.oneof(
-  fc.record({ name, value: bytes(0, 9), expiry }, plain),
-  name.map((name) => ({ name, value: null, expiry: undefined })),
-)
+const put = { name, value: bytes(0, 9), expiry }
+const deletion = name.map((name) => ({ name, value: null, expiry: undefined }))
+const write = fc.oneof(fc.record({ ...put, viewLength: fc.nat(5) }, plain), deletion)
+/** A part that has been prepared has passed the guards, so its puts name no view. */
+const preparedWrites = list(fc.oneof(fc.record(put, plain), deletion))
 const parts = {
   reads: list(fc.record({ name, revision: number }, plain)),
   writes: list(write),
   ranges: list(fc.record(range, plain)),
 }
 const amount = fc.bigInt({ min: -(2n ** 63n), max: 2n ** 63n - 1n }).map((integer) => Buffer.from(`${integer}`))
-const sum = fc.record({ name, value: amount, expiry, isSum: fc.constant(true) }, plain)
+const sum = fc.record({ name, value: amount, expiry, viewLength: fc.nat(5), isSum: fc.constant(true) }, plain)
 const footprint = fc.record({ ...parts, writes: list(fc.oneof(write, sum)) }, plain) as fc.Arbitrary<Footprint>
 const predictions = list(fc.record({ name, revision: number, fingerprint: text(1, 64) }, plain))
 const predicted = fc.record({ ...parts, reads: predictions }, plain) as fc.Arbitrary<Footprint>
@@ -181,10 +182,13 @@ describeFormat(
   fc.record(
     {
       generation: number,
-      parts: fc.uniqueArray(fc.record({ id, dueMs: number, home: number, generation: number, ...parts }, plain), {
-        maxLength: 2,
-        selector: (part) => part.id,
-      }),
+      parts: fc.uniqueArray(
+        fc.record({ id, dueMs: number, home: number, generation: number, ...parts, writes: preparedWrites }, plain),
+        {
+          maxLength: 2,
+          selector: (part) => part.id,
+        },
+      ),
       commits: fc.uniqueArray(fc.record({ id, dueMs: number, shards: list(number) }, plain), {
         maxLength: 2,
         selector: (commit) => commit.id,
