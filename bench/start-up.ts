@@ -69,7 +69,8 @@ function measurePrograms(count: number): void {
 
 /** The shell reports the time, because a process cannot count its own exit, at which it writes the compile cache. */
 async function processorMs(args: string[], cwd: string, env: NodeJS.ProcessEnv): Promise<number> {
-  const words = ['-c', '"$@" >/dev/null && times', 'bash', process.execPath, ...args]
+  // Bash would run ~/.bashrc, because its standard input is a socket.
+  const words = ['--norc', '-c', '"$@" >/dev/null && times', 'bash', process.execPath, ...args]
   const { stdout } = await promisify(execFile)('bash', words, { cwd, env: { PATH: process.env['PATH'], ...env } })
   const [user, system] = stdout.match(/[\d.]+(?=s)/g)!.slice(2)
   return (Number(user) + Number(system)) * 1000
