@@ -96,8 +96,8 @@ export async function compile({ target, force = false, flags = [], signal } = {}
     const run = (/** @type {string[]} */ args) => runCompiler(compiler, args, { cwd: work, signal })
     const objects = await compileSources(await sourcesOf(original, name), flagsFor(system, original), run)
     const link = (/** @type {string[]} */ ...more) => run([...system.link, ...more, '-o', partial, ...objects])
-    // zig always includes its C++ library, and that of macOS is a part of the system.
-    await (target === undefined && system === systems.linux ? linkWithLibrary(link, work) : link())
+    // On macOS, the C++ library is a part of the system.
+    await (system === systems.linux ? linkWithLibrary(link, work) : link())
     await writeFile(join(output, 'LICENSES.txt'), await licensesOf(original))
     await rename(partial, binary)
     await writeFile(stampFile, stamp)
