@@ -76,10 +76,14 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
   }
   const entry = entriesOf(commands).get(name)
   if (entry === undefined) {
-    const isHelpRequest = ['', 'help', '--help', '-h'].includes(name)
-    if (isHelpRequest) output.out(describeAll(commands))
-    else output.error(`quorate: Unknown command "${printable(name)}"; quorate --help lists the commands`)
-    return isHelpRequest ? 0 : 2
+    if (['', 'help', '--help', '-h'].includes(name)) {
+      output.out(describeAll(commands))
+      return 0
+    }
+    const likely = likelyName(name, Object.keys(commands))
+    const advice = likely === undefined ? '; quorate --help lists the commands' : `: did you mean ${likely}?`
+    output.error(`quorate: Unknown command "${printable(name)}"${advice}`)
+    return 2
   }
   const command = await loaded(entry)
   const end = rest.indexOf('--')

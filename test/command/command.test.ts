@@ -148,7 +148,8 @@ describe('npx quorate', () => {
     withTempDirectory(async (directory) => {
       const missing = join(directory, 'missing')
       const wrong: [string[], string][] = [
-        [['gte', 'k'], 'Unknown command "gte"'],
+        [['frobnicate', 'k'], 'Unknown command "frobnicate"; quorate --help lists the commands'],
+        [['stauts'], 'Unknown command "stauts": did you mean status?'],
         [['get', 'k', '--seed', 'a'], "Unknown option '--seed': did you mean --seeds?"],
         [['get', 'k'], 'Expected either --seeds or --local'],
         [['get', '--local', directory], 'The argument <key> is missing'],

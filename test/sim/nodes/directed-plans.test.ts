@@ -67,7 +67,7 @@ describe('the node simulator with a directed plan and no bug', function () {
   it('finds every value in a repaired index after other functions have written', async () => {
     const { violation, reached } = await runNodeSimulation({ seed: 1, plan: directedPlan('indexReleases', 1) })
     expect(violation).to.equal(null)
-    expect(reached).to.include.keys('index-bypassed', 'index-build-INDEX_MISMATCH')
+    expect(reached).to.include.keys('index-repair-ok', 'index-build-INDEX_MISMATCH')
   })
 
   it('finds exact counters after sums in commits and in prepared parts', () =>

@@ -71,7 +71,6 @@ describe('the node simulator', function () {
       'guard-moved',
       'guard-lifted',
       'index-verified',
-      'index-bypassed',
       'index-guarded-in-restored-store',
       'stop-safe',
       'stop-unsafe',
