@@ -80,7 +80,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
       output.out(describeAll(commands))
       return 0
     }
-    const likely = likelyName(name, Object.keys(commands))
+    const likely = likelyName(name, [...entriesOf(commands).keys()])
     const advice = likely === undefined ? '; quorate --help lists the commands' : `: did you mean ${likely}?`
     output.error(`quorate: Unknown command "${printable(name)}"${advice}`)
     return 2
