@@ -17,7 +17,7 @@ import { type Runtime, systemRuntime } from './runtime.js'
 import { sharedController } from './signals.js'
 import { Waiters } from './waiting.js'
 
-/** A call of `lock.run` or `withLock` that has got its lock. */
+/** A call of `lock.run` that has got its lock. */
 export interface LockFunction {
   /** The key of the lock's queue entry. */
   readonly key: string
