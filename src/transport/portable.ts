@@ -66,7 +66,7 @@ export function isPortable(transport: Transport): boolean {
 export function attachCopy(transport: Transport, copy: TransportCopy): TransportHandle {
   if (!isPortable(transport)) throw new InvalidArgumentError('the transport was modified while the node was opening')
   const portable = portables.get(transport)!
-  // The property is not configurable, because libraries for mocks define a method anew instead of assigning it.
+  // The property is not configurable, because mocking libraries redefine a method instead of assigning it.
   const send = { get: () => Reflect.get(portable.prototype, 'send'), set: refuseSend }
   portable.isSendFixed ||= Reflect.defineProperty(transport, 'send', send)
   return portable.attach(copy)
