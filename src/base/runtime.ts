@@ -102,16 +102,6 @@ export const systemRuntime: Runtime = {
   },
 }
 
-const storeRuntimes = new WeakMap<object, Runtime>()
-
-/** Makes a runtime the default of the queues and locks on a store, so that they share the clock of a test's store. */
-export function setRuntimeOf(store: object, runtime: Runtime): void {
-  storeRuntimes.set(store, runtime)
-}
-
-/** Returns the default runtime of the queues and locks on a store. */
-export const runtimeOf = (store: object): Runtime => storeRuntimes.get(store) ?? systemRuntime
-
 /**
  * Keeps the process alive until the returned function is called. A Runtime's timers do not, so code that waits on
  * timers alone (for an election, or for a seed to respond) must call this. Otherwise Node.js exits in the middle of an

@@ -127,6 +127,3 @@ export function waitFor<Result>(
   }
   return wait()
 }
-
-/** For each store, a signal that aborts when it closes. It is for work that may have no call in flight at that time. */
-export const closingSignals = new WeakMap<object, AbortSignal>()

@@ -1,7 +1,6 @@
 /**
  * StoreWork lists the application's work that runs on one store: the functions of locks, and queue workers.
- * Those layers know only the store's `kv`, so this is how a shutdown finds them. It also limits the pending calls,
- * and gives those layers the store's log and name.
+ * A shutdown finds them here. It also limits the pending calls, and gives those layers the store's log and name.
  *
  * Invariants:
  * 1. An entry stays until its outcome is stored, that is, until its lock is released or its jobs are settled.
@@ -12,7 +11,6 @@ import { getHeapStatistics } from 'node:v8'
 import { OverloadedError } from './errors.js'
 import { hostName } from './host-name.js'
 import type { ReportNotice } from './notice-fields.js'
-import { sharedAcrossReloads } from './package-files.js'
 import { type Runtime, systemRuntime } from './runtime.js'
 import { sharedController } from './signals.js'
 import { Waiters } from './waiting.js'
@@ -123,29 +121,15 @@ export class StoreWork {
   isShuttingDown = false
   /** False once a shutdown has closed the workers. */
   allowsWorkers = true
-  /** The store's default timeout, for the waits of the layers above it. */
-  requestTimeoutMs = 10_000
-  /** The store's limits, for the layers that convert a batch. An application's wrapper of a store reveals none. */
-  batchLimits: { readonly maxBatchOperations: number; readonly maxBatchBytes: number } | undefined
-  /** Lets an operator find this process. An application's wrapper of a store does not reveal the node's id. */
+  /** The running calls of `transaction`, which may have no request in flight. */
+  transactions = 0
+  /** Lets an operator find this process. */
   processName = hostAndPid
   /** Logs a line about queue jobs, whose text must be printable. It never throws. */
   report: ReportNotice = (_level, text) => warnOfJob(`quorate: ${text}`)
 }
 
-const works = sharedAcrossReloads('works', new WeakMap<object, StoreWork>())
-
-export function workOf(kv: object): StoreWork {
-  if (!works.has(kv)) works.set(kv, new StoreWork())
-  return works.get(kv)!
-}
-
-const ownWatches = sharedAcrossReloads('ownWatches', new WeakSet<object>())
-
 /** Marks a watch that serves a queue, a lock or a mirror. A shutdown leaves it open for the work that is still running. */
 export function ownWatch<Watch extends object>(watch: Watch): Watch {
-  ownWatches.add(watch)
-  return watch
+  return Object.assign(watch, { isOwn: true })
 }
-
-export const isOwnWatch = (watch: object): boolean => ownWatches.has(watch)

@@ -3,7 +3,8 @@
  * returns views.
  */
 
-import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, UpdateOptions, ValueLike } from './kv.js'
+import type { StoreBackend } from './backend.js'
+import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, ManyUpdater, UpdateOptions } from './kv.js'
 import type { Snapshot, SnapshotOptions } from './snapshot.js'
 import type { TransactionFunction, TransactionOptions } from './transaction.js'
 
@@ -31,16 +32,11 @@ export interface ClearOptions extends FenceOptions {
   readonly reverse?: boolean | undefined
 }
 
-/**
- * Computes the new values of several keys from their current entries, in the order of the keys. For each key it returns
- * a value to write, null to delete the key, or undefined to leave it unchanged.
- */
-export type ManyUpdater = (
-  current: readonly (KeyValue | undefined)[],
-) => readonly (ValueLike | null | undefined)[] | Promise<readonly (ValueLike | null | undefined)[]>
-
 /** `KV` with the calls that are composed from its operations. Applications use it as `Store`. */
 export interface ExtendedKV extends KV {
+  /** @internal */
+  readonly backend: StoreBackend
+
   /**
    * Deletes all keys in a range, and resolves to the number deleted. The call is not atomic: keys that are written
    * concurrently may or may not be deleted, and if it rejects, part of the range may be gone. It also deletes the

@@ -14,6 +14,7 @@
  * The text between a key's first `{` and the next `}` is its tag. Keys with the same tag are in the same shard, for
  * example `{order 7}/head` and `{order 7}/lines`. An empty `{}` is not a tag.
  */
+import type { StoreContext } from './context.js'
 
 /**
  * A key of 1 to `maxKeyBytes` bytes (default 4096). A string is encoded as UTF-8. A string with a lone surrogate has no
@@ -451,6 +452,14 @@ export interface BatchResult {
 /** A value, or a function that computes the value only when it is needed. */
 export type ValueSource = ValueLike | (() => ValueLike | Promise<ValueLike>)
 /**
+ * Computes the new values of several keys from their current entries, in the order of the keys. For each key it returns
+ * a value to write, null to delete the key, or undefined to leave it unchanged.
+ */
+export type ManyUpdater = (
+  current: readonly (KeyValue | undefined)[],
+) => readonly (ValueLike | null | undefined)[] | Promise<readonly (ValueLike | null | undefined)[]>
+
+/**
  * Computes a key's new value from its current entry, which is undefined if the key is absent. It returns a value to
  * write, null to delete the key, or undefined to leave it unchanged.
  */
@@ -467,6 +476,9 @@ export type Updater = (
  * `TOO_MANY_OPERATIONS`, `BATCH_TOO_LARGE`, `PAGE_TOO_LARGE`, or otherwise `INVALID_ARGUMENT`.
  */
 export interface KV {
+  /** @internal */
+  readonly context: StoreContext
+
   /**
    * Reads a key, and resolves to its entry or to undefined if it is absent. The read is linearizable unless
    * `consistency` says otherwise.

@@ -4,7 +4,6 @@ import { toBytes, toLatin1 } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { withoutUndefined } from '../base/options/options.js'
 import { printableKey } from '../base/printable.js'
-import { workOf } from '../base/store-work.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../kv/kv.js'
 import { tagOf } from '../protocol/keys/sharding.js'
@@ -36,7 +35,7 @@ export async function writeAtomically(kv: KV, writes: readonly Write[], options:
 export async function writeAcrossShards(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
   const bytes = writes.reduce((sum, { operation }) => sum + ('put' in operation ? operation.value.length : 0), 0)
   // The store refuses such a batch in any case, and without copying it.
-  if (bytes > (workOf(kv).batchLimits?.maxBatchBytes ?? bytes)) return writeAtomically(kv, writes, options)
+  if (bytes > kv.context.limits.maxBatchBytes) return writeAtomically(kv, writes, options)
   // Copy the values, because the caller may reuse its buffers while the transaction reads.
   const operations = writes.map(({ operation }) =>
     'put' in operation ? { ...operation, value: Buffer.from(operation.value) } : operation,

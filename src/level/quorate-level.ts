@@ -22,7 +22,7 @@ import {
 } from 'abstract-level'
 import { asBuffer, toBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
-import { store } from '../base/options/option-kinds.js'
+import { fullStore, store } from '../base/options/option-kinds.js'
 import {
   checkArgument,
   checkPart,
@@ -129,10 +129,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     } = options
     // The constructor of AbstractLevel starts to open the database, so every check comes before it.
     checkChoice('crossShardBatch', crossShardBatch, ['refuse', 'split', 'atomic'])
-    if (crossShardBatch === 'atomic' && !('transaction' in kv && typeof kv.transaction === 'function'))
-      throw new InvalidArgumentError(
-        "`crossShardBatch: 'atomic'` needs a store with a `transaction` method, such as `node.kv`",
-      )
+    if (crossShardBatch === 'atomic') checkArgument('kv', kv, fullStore)
     checkChoice('waitFor', waitFor, ['store', 'nothing'])
     checkChoice('consistency', consistency ?? 'linearizable', ['linearizable', 'lease', 'stale'])
     if (!((timeoutMs ?? 0) >= 0))

@@ -18,9 +18,9 @@ import {
   takeOptions,
 } from '../base/options/options.js'
 import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
-import { queueMicrotask, type Runtime, runtimeOf } from '../base/runtime.js'
+import { queueMicrotask, type Runtime } from '../base/runtime.js'
 import { linkSignals, sharedController, unlessAborted, waitFor } from '../base/signals.js'
-import { type StoreWork, workOf } from '../base/store-work.js'
+import type { StoreWork } from '../base/store-work.js'
 import { traced, withUntracedSteps } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
@@ -101,11 +101,11 @@ class KVLocks extends EventEmitter implements Locks {
 
   constructor(kv: KV, options: LocksOptions) {
     super()
-    const { prefix, ttlMs, lockDelayMs, label, runtime } = resolveOptions(options, runtimeOf(kv))
+    const { prefix, ttlMs, lockDelayMs, label, runtime } = resolveOptions(options, kv.context.runtime)
     this.#ttlMs = ttlMs
     this.#lockDelayMs = lockDelayMs
     this.#label = label
-    this.#work = workOf(kv)
+    this.#work = kv.context.work
     this.#context = {
       kv,
       runtime,
@@ -200,7 +200,7 @@ class KVLocks extends EventEmitter implements Locks {
     checkTimeout(timeoutMs)
     this.#closed.signal.throwIfAborted()
     if (signal?.aborted) throw signal.reason
-    const limit = workOf(this.#context.kv).limits.transactions
+    const limit = this.#context.kv.context.work.limits.transactions
     limit.add(1, 0)
 
     const { runtime } = this.#context

@@ -4,8 +4,6 @@
  *
  * Invariant: the lock of a function that was still running when its store closed stays taken for its TTL.
  */
-import { runtimeOf } from '../base/runtime.js'
-import { workOf } from '../base/store-work.js'
 import type { KV } from '../kv/kv.js'
 import { entryKeySuffix } from '../protocol/keys/lock-entries.js'
 
@@ -16,8 +14,8 @@ const markerOf = (entryKey: string) => `quorate/running-lock/${entryKeySuffix.ex
 
 /** Call it just before the store closes. */
 export async function keepRunningLocks(kv: KV): Promise<void> {
-  const nowMs = runtimeOf(kv).wallClockMs()
-  const running = [...workOf(kv).functions].filter(({ isRunning }) => isRunning)
+  const nowMs = kv.context.runtime.wallClockMs()
+  const running = [...kv.context.work.functions].filter(({ isRunning }) => isRunning)
   // A store that has failed must still close.
   await Promise.allSettled(
     running.map(({ key, expiryMs }) =>
@@ -30,7 +28,7 @@ export async function keepRunningLocks(kv: KV): Promise<void> {
 export async function clearEarlierLocks(kv: KV, prefix: string): Promise<void> {
   const clear = async (key: string) => {
     const untilMs = Number(Buffer.from((await kv.get(markerOf(key)))?.value ?? []).toString())
-    if (untilMs <= runtimeOf(kv).wallClockMs()) await kv.delete(key)
+    if (untilMs <= kv.context.runtime.wallClockMs()) await kv.delete(key)
   }
   const keys: string[] = []
   for await (const { key } of kv.scan({ prefix, keysOnly: true })) keys.push(Buffer.from(key).toString())

@@ -9,7 +9,7 @@
  */
 
 import { join } from 'node:path'
-import { ClosedError, InvalidArgumentError, messageOf } from '../base/errors.js'
+import { ClosedError, messageOf } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
@@ -92,12 +92,11 @@ export class JobDispatcher {
 
   /** Runs a job that has an `id`, or follows the one that is already running under it. */
   async startOrAttach(job: CheckedOptions, observer: JobObserver): Promise<JobResult> {
-    const { kv, runtime } = this.#context
+    const { runtime } = this.#context
     const { events, controller } = observer
     // The handle's signal does not stop the search, because a cancellation must reach a job that is running.
     const signal = this.#jobs.closing
     await this.#admit(job, signal)
-    if (!('transaction' in kv)) throw new InvalidArgumentError('`id` needs a store with transactions')
     const reserve = () => reserveRun(this.#context, specOf(job), signal)
     const { jobId, isNew } = await retry({ ...storeRetry, runtime, signal }, reserve)
     if (!isNew) {

@@ -8,7 +8,7 @@ import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { checkJobStorage, type JobStorageOptions } from '../base/urls.js'
-import type { KV } from '../kv/kv.js'
+import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs, checkOwnName } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
@@ -23,7 +23,7 @@ export interface JobRunnerOptions {
   /** Carries requests between the nodes. The runner registers its request handlers on it. */
   readonly messenger: Pick<MessengerFace, 'address' | 'request' | 'handle'> & Partial<MessengerFace>
   /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. */
-  readonly kv: KV
+  readonly kv: ExtendedKV
   /** Which nodes hold which keys of `kv`, so that maps run near their input. Default: any node maps any key. */
   readonly placement?: Placement | undefined
   /** The id of this node, as it appears in `peers`. */

@@ -132,17 +132,18 @@ export function assembleLocal(
     // No request can be lost, so none is ever repeated.
     const settings = { ...options, attemptTimeoutMs: Number.POSITIVE_INFINITY }
     const client = createKvClient(settings, { runtime, router, channel })
-    identifyStore(client, nodeId, runtime, options.logger)
+    identifyStore(client.kv, nodeId, runtime, options.logger)
     clients.push(client)
     return client
   }
-  const kv = createClient()
+  const client = createClient()
+  const { kv } = client
   const expiry = new ExpiryService({
     runtime,
     source: engine,
     ownership: router,
     sessionTtlMs: tuning.sessionTtlMs,
-    transactions: { contention: service.contention, recovery: kv.recovery },
+    transactions: { contention: service.contention, recovery: client.recovery },
     indexes: new IndexExpiry(kv, router),
     historyReaders: service.historyReaders,
     onCorruption: createWarner((error) =>
@@ -183,7 +184,7 @@ export function assembleLocal(
   ]
   const readKey = () => options.archive?.encryptionKey
   const health = new LocalHealth({ engine, runner, archiver })
-  const monitor = { kv, operations: kv.metrics, locks: locks.metrics, status: async () => health.measuredStatus() }
+  const monitor = { kv, operations: client.metrics, locks: locks.metrics, status: async () => health.measuredStatus() }
   const shutdown = new Shutdown(kv)
   return {
     runtime,

@@ -42,17 +42,18 @@ export interface NodeBase extends ClusterContext {
 export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataOptions, 'archive'>): Node {
   const { nodeId, runtime, router, messenger, client, closers } = base
   const { location, ...tasks } = base.tasks
-  identifyStore(client, nodeId, runtime, options.logger)
-  const locks = createNodeLocks(client, { ...options.locks, runtime })
-  const totals = new StoreTotals(client)
+  const { kv } = client
+  identifyStore(kv, nodeId, runtime, options.logger)
+  const locks = createNodeLocks(kv, { ...options.locks, runtime })
+  const totals = new StoreTotals(kv)
   closers.unshift(
-    () => closeLocks(locks, client),
+    () => closeLocks(locks, kv),
     () => totals.close(),
   )
   const peers = () => router.currentNodes()
   const isBootstrapping = () => health.status().state === 'founding'
   const placement = placementOf(base, isBootstrapping)
-  const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
+  const runner = new JobRunner({ messenger, kv, nodeId, runtime, peers, placement, ...tasks }, location)
   closers.unshift(() => closeJobs(runner, runtime, tasks.temporaryFolder))
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health: Health = base.createHealth(() => runner.running())
@@ -66,7 +67,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const encryption = encryptionOf(client, options.archive)
   const cluster = new Administration({ ...administration, checks, lastBackup, encryption })
   const monitor: NodeParts['monitor'] = {
-    kv: client,
+    kv,
     operations: client.metrics,
     locks: locks.metrics,
     status: async () => health.measuredStatus(),
@@ -77,7 +78,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   return new Node({
     nodeId,
     runtime,
-    kv: client,
+    kv,
     locks,
     totals,
     runner,
@@ -86,7 +87,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
     isReady: (status, isLate) => notReadyReasons(status).length === 0 && (isLate || health.hasPolledGroups()),
     monitor,
     clusterStatus,
-    shutdown: new Shutdown(client),
+    shutdown: new Shutdown(kv),
     closers,
   })
 }

@@ -7,7 +7,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
-import type { KV } from '../kv/kv.js'
+import type { ExtendedKV } from '../kv/extended-kv.js'
 import { localNodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
@@ -17,10 +17,10 @@ const emptyStore = {
   get: async () => undefined,
   async *scan() {},
   put: () => Promise.reject(new InvalidArgumentError('A job over files has no store')),
-} as unknown as KV
+} as unknown as ExtendedKV
 
 export interface FileJobs extends Pick<JobRunner, 'job' | 'close'> {
-  readonly kv: KV
+  readonly kv: ExtendedKV
   readonly mapReduce: JobRunner['run']
 }
 

@@ -162,7 +162,7 @@ export class LocalStore extends Facade<LocalStatus, LocalEvents> {
 
   /** @internal Creates another client, with its own session. */
   another(): KV {
-    return this.#parts.createClient()
+    return this.#parts.createClient().kv
   }
 
   /** @internal */

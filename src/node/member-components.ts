@@ -262,7 +262,7 @@ function createServices(resources: Resources, options: MemberOptions, settings: 
     sessionTtlMs,
     source: host,
     transactions: { contention: service.contention, recovery: client.recovery },
-    indexes: new IndexExpiry(client, router),
+    indexes: new IndexExpiry(client.kv, router),
     historyReaders: service.historyReaders,
   })
   const clockContext = { nodeId, runtime, messenger, router: engine.addresses }
@@ -311,7 +311,7 @@ function createControl(
   new RepairService({ nodeId, runtime, messenger, router, engine })
   const readiness = new Readiness({ nodeId, runtime, messenger, router, engine, host, timers }, clones)
   const archiver = createArchiver?.(archivedMember({ nodeId, router, onNotice }, client))
-  const guarding = new IndexGuarding({ runtime, router, host, keeper, kv: client })
+  const guarding = new IndexGuarding({ runtime, router, host, keeper, kv: client.kv })
   const refreshMap = async () => {
     // A clone leads the groups in which its original is the only voter, and must not act on them.
     if (messenger.isHeld) throw new UnavailableError('No member has responded to this node yet')

@@ -18,13 +18,13 @@ import { unlessStalled } from '../base/disk-wait.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
-import { type Runtime, runtimeOf, systemRuntime } from '../base/runtime.js'
-import { closingSignals, linkSignals } from '../base/signals.js'
-import { type StoreWork, workOf } from '../base/store-work.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { linkSignals } from '../base/signals.js'
+import type { StoreWork } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { JobRunner } from '../mapreduce/runner.js'
-import type { KvClient } from '../shard/client/kv-client.js'
+import type { Store } from '../view/store.js'
 import { ServerDrain } from './close-server.js'
 import { nodeShapes } from './option-shapes.js'
 
@@ -74,12 +74,12 @@ const abortGraceMs = 250
 
 /** @internal */
 export class Shutdown {
-  readonly #client: KvClient
+  readonly #kv: Store
   #server: ShutdownOptions['server']
   #running: Promise<ShutdownResult> | undefined
 
-  constructor(client: KvClient) {
-    this.#client = client
+  constructor(kv: Store) {
+    this.#kv = kv
   }
 
   get hasStarted(): boolean {
@@ -113,10 +113,10 @@ export class Shutdown {
 
   async #finishWork(options: ShutdownOptions): Promise<ShutdownResult> {
     const { server, drainMs = 0, timeoutMs = defaultTimeoutMs } = options
-    const client = this.#client
-    const [runtime, work] = [runtimeOf(client), workOf(client)]
+    const kv = this.#kv
+    const { runtime, work } = kv.context
     const timeout = { runtime, timeoutMs: drainMs + timeoutMs, reason: shuttingDown }
-    const { signal, release } = linkSignals([options.signal, closingSignals.get(client)], timeout)
+    const { signal, release } = linkSignals([options.signal, kv.context.closing], timeout)
     work.isShuttingDown = true
     // Sockets live in real time, whatever the store's clock is.
     const drain = server && new ServerDrain(server, systemRuntime)
@@ -140,19 +140,19 @@ export class Shutdown {
     work.granting.abort(shuttingDown())
     await waitFor(work, runtime, () => signal.aborted || work.functions.size === 0)
     const finished = !signal.aborted
-    client.endWatches()
+    kv.backend.endWatches()
     const untilMs = runtime.nowMs() + pendingCallsMs
     // The first pause lets the callers of the finished work make their next call.
     do await pause(runtime, pollMs, signal).catch(() => {})
-    while (client.isBusy && !signal.aborted && runtime.nowMs() < untilMs)
-    client.endWatches()
+    while ((kv.backend.isBusy || work.transactions > 0) && !signal.aborted && runtime.nowMs() < untilMs)
+    kv.backend.endWatches()
     release()
     return unconfirmedRequests === 0 ? { finished } : { finished: false, unconfirmedRequests }
   }
 
   #endLoops(): void {
-    workOf(this.#client).watching.abort(shuttingDown())
-    this.#client.endWatches()
+    this.#kv.context.work.watching.abort(shuttingDown())
+    this.#kv.backend.endWatches()
   }
 }
 
@@ -180,8 +180,8 @@ async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean)
 }
 
 /** @internal Closes the locks of a store. A function that stops at its signal can still release its lock. */
-export async function closeLocks(locks: Locks, client: KvClient): Promise<void> {
-  const [runtime, work] = [runtimeOf(client), workOf(client)]
+export async function closeLocks(locks: Locks, kv: Store): Promise<void> {
+  const { runtime, work } = kv.context
   if (work.functions.size > 0) {
     const untilMs = runtime.nowMs() + abortGraceMs
     await locks.close({ timeoutMs: 0 })

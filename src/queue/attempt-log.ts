@@ -8,10 +8,8 @@
  * 3. A timer is set only while such a count is pending.
  * 4. Memory and the number of metric series are limited, however many queues there are.
  */
-import { sharedAcrossReloads } from '../base/package-files.js'
 import { oneLine, printable } from '../base/printable.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
-import { workOf } from '../base/store-work.js'
 import type { Store } from '../view/store.js'
 import { describeJob } from './errors.js'
 
@@ -77,12 +75,12 @@ interface QueueLog {
   readonly deadLetters: Allowance
 }
 
-const logs = sharedAcrossReloads('attemptLogs', new WeakMap<object, Map<string, QueueLog>>())
+const logsOf = (kv: Store) => kv.context.caches.of('attempt logs', () => new Map<string, QueueLog>())
 
 function logOf(kv: Store, queue: string): QueueLog {
-  const known = logs.get(kv)?.get(queue)
+  const byQueue = logsOf(kv)
+  const known = byQueue.get(queue)
   if (known !== undefined) return known
-  const byQueue = logs.getOrInsertComputed(kv, () => new Map<string, QueueLog>())
   const name = byQueue.size < maxQueues ? queue : otherQueues
   return byQueue.getOrInsertComputed(name, () => createLog(kv, name))
 }
@@ -92,7 +90,7 @@ function createLog(kv: Store, queue: string): QueueLog {
   const allowance = (level: 'warn' | 'error', noun: string) =>
     new Allowance((suppressed) => {
       const text = `${suppressed} more ${noun}${suppressed === 1 ? '' : 's'} of ${subject} went unlogged`
-      workOf(kv).report(level, text, { code: 'QUEUE_LINES_SUPPRESSED', queue: printable(queue), suppressed })
+      kv.context.work.report(level, text, { code: 'QUEUE_LINES_SUPPRESSED', queue: printable(queue), suppressed })
     })
   return {
     counts: { completed: 0, failed: 0, 'dead-lettered': 0, deferred: 0, interrupted: 0 },
@@ -126,11 +124,11 @@ export function logAttempt(kv: Store, runtime: Runtime, ended: EndedAttempt): vo
   const reason = error ? `: ${oneLine(error)}` : ''
   const text = `${describeJob(queue, id)} failed in attempt ${attempt}, and ${next}${reason}`
   const fields = { queue: printable(queue), job: printable(id), attempt }
-  if (isDead) workOf(kv).report('error', text, { code: 'QUEUE_DEAD_LETTER', ...fields })
-  else workOf(kv).report('warn', text, { code: 'QUEUE_ATTEMPT_FAILED', ...fields })
+  if (isDead) kv.context.work.report('error', text, { code: 'QUEUE_DEAD_LETTER', ...fields })
+  else kv.context.work.report('warn', text, { code: 'QUEUE_ATTEMPT_FAILED', ...fields })
 }
 
 /** The attempts that have ended since the store was opened, by the name of the queue. */
 export function attemptCounts(kv: Store): [queue: string, counts: Readonly<Record<AttemptOutcome, number>>][] {
-  return [...(logs.get(kv) ?? [])].map(([queue, { counts }]) => [queue, counts])
+  return [...logsOf(kv)].map(([queue, { counts }]) => [queue, counts])
 }

@@ -22,7 +22,6 @@ const maxWaitMs = 250
 const largeCount = 100_000
 /** A process with many queues postpones further counts while this many are running on one store. */
 const maxRecounts = 16
-const recountingByStore = new WeakMap<object, Set<Capacity>>()
 
 const kinds = {
   all: {
@@ -53,8 +52,7 @@ export class Capacity {
     this.#runtime = runtime
     this.#kind = kind
     this.#maxJobs = Math.ceil(maxJobs)
-    this.#recounting = recountingByStore.get(records.kv) ?? new Set()
-    recountingByStore.set(records.kv, this.#recounting)
+    this.#recounting = records.kv.context.caches.of('recounting queues', () => new Set())
   }
 
   get #free(): number {

@@ -17,7 +17,6 @@ import { checkArgument, checkOptions } from '../base/options/options.js'
 import { isTransient, retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { BatchOperation, Fence, KeyValue, WaitOptions } from '../kv/kv.js'
 import type { TransactionFunction } from '../kv/transaction.js'
@@ -60,7 +59,10 @@ export async function claimJob(
   const { records, runtime, settings, rivals, batcher, groupStarts, closing: signal } = context
   const claimKey = records.claimKey(job.id)
   const record: JobRecord = { ...previous, attempts: previous.attempts + 1 }
-  const start = formatStart({ startedMs: Math.floor(runtime.wallClockMs()), worker: workOf(records.kv).processName })
+  const start = formatStart({
+    startedMs: Math.floor(runtime.wallClockMs()),
+    worker: records.kv.context.work.processName,
+  })
   const value = Buffer.from(rivals.newNonce() + start)
   const write = {
     if: unclaimedAs(records, job).map(conditionOf),

@@ -11,7 +11,6 @@ import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { fullStore, waitShape } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSurplus, noOptions } from '../base/options/options.js'
-import { runtimeOf } from '../base/runtime.js'
 import type { KeyValue, ScanOptions, WaitOptions } from '../kv/kv.js'
 import { getEach, type Partition, partitionsOf } from '../kv/partitions.js'
 import type { Store } from '../view/store.js'
@@ -238,7 +237,7 @@ export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions)
   checkArgument('kv', kv, fullStore)
   const { signal, timeoutMs } = checkOptions(waitShape, rawOptions)
   const options = { signal, timeoutMs }
-  const wallClockMs = runtimeOf(kv).wallClockMs()
+  const wallClockMs = kv.context.runtime.wallClockMs()
   const tallies = await tallyQueues(kv, partitionsOf(kv), { ...options, prefix: queuesPrefix, wallClockMs })
   tallies.sort((one, other) => Buffer.compare(Buffer.from(one.records.prefix), Buffer.from(other.records.prefix)))
   const summaries = await Promise.all(tallies.map((tally) => summaryOf(tally, options)))

@@ -13,7 +13,6 @@ import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
 import type { BatchOperation, FenceOptions, WaitOptions } from '../kv/kv.js'
 import { Turns } from '../kv/order/turns.js'
 import type { Transaction } from '../kv/transaction.js'
@@ -41,8 +40,6 @@ type EditOutcome = number | 'unchanged' | 'conflict'
 const cancelledTtlMs = 1000
 /** For each transaction, the last edit of each job. */
 const lastEdits = new WeakMap<Transaction, Map<string, Promise<boolean>>>()
-/** An application may create a Queue object for each call. */
-const turnsByStore = new WeakMap<object, Turns>()
 
 /** Runs a call. If it has a transaction, the commit waits for the call, and fails with it. */
 export function withOptionalTransaction<Result>(
@@ -69,7 +66,7 @@ export class JobEditor {
   constructor(records: QueueRecords, runtime: Runtime) {
     this.#records = records
     this.#runtime = runtime
-    this.#turns = turnsByStore.getOrInsertComputed(records.kv, () => new Turns(runtime))
+    this.#turns = records.kv.context.caches.of('turns of job edits', () => new Turns(runtime))
   }
 
   /** Resolves to whether the edit has changed the job. */
@@ -90,7 +87,7 @@ export class JobEditor {
     options: WaitOptions,
     attempts: () => Promise<Result>,
   ): Promise<Result> {
-    const limit = workOf(this.#records.kv).limits.transactions
+    const limit = this.#records.kv.context.work.limits.transactions
     limit.add(1, 0)
     const keys = [{ name: this.#records.prefix + id }]
     const turn = this.#turns.join({ reads: keys, writes: mode === 'shared' ? [] : keys, ranges: [] })
@@ -105,7 +102,7 @@ export class JobEditor {
 
   async #awaitTurn(id: string, waiting: Promise<void>, options: WaitOptions): Promise<void> {
     const { kv, name } = this.#records
-    const { signal, timeoutMs = workOf(kv).requestTimeoutMs } = options
+    const { signal, timeoutMs = kv.context.requestTimeoutMs } = options
     checkTimeout('timeoutMs', timeoutMs)
     const group = groupOf(id)
     const reason = () =>

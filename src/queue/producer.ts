@@ -10,7 +10,6 @@
 
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { workOf } from '../base/store-work.js'
 import { tracing } from '../base/tracing.js'
 import { checkValue } from '../base/values/value-check.js'
 import type { PutOperation, TxnResult } from '../kv/kv.js'
@@ -63,7 +62,7 @@ export class Producer {
 
   /** Writes a job, and resolves to its id and to whether it is not a duplicate. */
   async add(data: unknown, options: AddOptions, origin: Origin): Promise<{ id: string; isAdded: boolean }> {
-    const limit = workOf(this.#records.kv).limits.writes
+    const limit = this.#records.kv.context.work.limits.writes
     if (options.group === undefined) {
       const job = this.prepare(data, options, origin)
       const bytes = job.operations[0]!.value.length

@@ -15,9 +15,8 @@ import { fullStore, string, waitShape, work } from '../base/options/option-kinds
 import { checkArgument, checkOptions, checkSurplus, takeOptions } from '../base/options/options.js'
 import { oneLine } from '../base/printable.js'
 import { publicMethods } from '../base/public-calls.js'
-import { type Runtime, runtimeOf } from '../base/runtime.js'
+import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import { formatTag } from '../protocol/keys/sharding.js'
 import type { Store } from '../view/store.js'
@@ -95,7 +94,7 @@ export class Queue<Data = unknown, Result = unknown> {
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
-    const { runtime = runtimeOf(kv), ...given } = takeOptions(queueShapes.queue, options)
+    const { runtime = kv.context.runtime, ...given } = takeOptions(queueShapes.queue, options)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
@@ -224,7 +223,7 @@ export class Queue<Data = unknown, Result = unknown> {
     checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
     const reason = () =>
       new UnavailableError(`${describeJob(this.name, id)} did not end within ${timeoutMs} ms`, 'TIMEOUT')
-    const limit = workOf(this.#kv).limits.results
+    const limit = this.#kv.context.work.limits.results
     limit.add(1, 0)
     const waiting = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
     try {

@@ -20,7 +20,7 @@ import { publicMethods } from '../base/public-calls.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
-import { ownWatch, workOf } from '../base/store-work.js'
+import { ownWatch } from '../base/store-work.js'
 import { pause, waitAtMost } from '../base/waiting.js'
 import type { WaitOptions, WatchPut } from '../kv/kv.js'
 import { Attempt, type Handler } from './attempt.js'
@@ -100,7 +100,7 @@ export class QueueWorker implements AsyncDisposable {
     const mayTake = () => this.#throttle.tryTake(false)
     this.#finder = new JobFinder({ ...parts, rivals, signal: closing, held: this.#tasks, mayTake })
     this.#scheduler = new ScheduleRunner({ records, runtime, signal: closing, add, onError })
-    const work = workOf(records.kv)
+    const work = records.kv.context.work
     const closeLog = openAttemptLog(records.kv, records.name)
     work.workers.add(this)
     const end = async () => {

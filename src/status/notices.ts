@@ -13,7 +13,8 @@ import { messageOf } from '../base/errors.js'
 import { failureFields, type NoticeFields, type ReportNotice } from '../base/notice-fields.js'
 import { oneLine } from '../base/printable.js'
 import type { Runtime } from '../base/runtime.js'
-import { processNameOf, warnOfJob, workOf } from '../base/store-work.js'
+import { processNameOf, warnOfJob } from '../base/store-work.js'
+import type { KV } from '../kv/kv.js'
 import type { Refusal } from '../transport/rpc/messenger.js'
 
 /**
@@ -73,8 +74,8 @@ const jobWarnings: Logger = { info: warnOfJob, warn: warnOfJob, error: warnOfJob
  * Gives the queue workers on `kv` the node's name and logger. Their lines stay out of the node's status, where they
  * would displace the node's own troubles, and reveal the ids and errors of jobs.
  */
-export function identifyStore(kv: object, nodeId: string, runtime: Runtime, logger: Logger | undefined): void {
-  const work = workOf(kv)
+export function identifyStore(kv: KV, nodeId: string, runtime: Runtime, logger: Logger | undefined): void {
+  const work = kv.context.work
   const publish = publishTo(logger ?? jobWarnings)
   work.processName = processNameOf(nodeId, runtime)
   work.report = (level, text, fields) =>

@@ -6,7 +6,6 @@
  * 2. A request reads one page of a fixed size, and ends by a deadline.
  */
 import { InvalidArgumentError } from '../base/errors.js'
-import { runtimeOf } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
 import type { JobInfo, JobState } from '../queue/types.js'
 import type { Store } from '../view/store.js'
@@ -51,7 +50,7 @@ export function jobQueryOf(parameters: URLSearchParams): JobQuery | undefined {
 export async function readJobs(kv: Store, { queue, state, group, cursor }: JobQuery): Promise<ShownJobs> {
   // Every node loads this file, and most never need the workers and schedules that a Queue brings with it.
   const { Queue } = await import('../queue/queue.js')
-  const { signal, release } = signalOf({ timeoutMs }, runtimeOf(kv), 'The jobs could not be read')
+  const { signal, release } = signalOf({ timeoutMs }, kv.context.runtime, 'The jobs could not be read')
   const options = {
     state: state as JobState | undefined,
     ...(group !== undefined && { group }),

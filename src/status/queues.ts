@@ -1,5 +1,4 @@
 /** QueueCounter counts the cluster's queues for one status handler. The number of reported queues is limited. */
-import { runtimeOf } from '../base/runtime.js'
 import { listQueues } from '../queue/counting.js'
 import type { QueueSummary } from '../queue/types.js'
 import type { Store } from '../view/store.js'
@@ -24,7 +23,7 @@ export function failedReport(queuesFailure: string): QueueReport {
 
 export class QueueCounter extends CachedCount<QueueReport> {
   constructor(kv: Store) {
-    super(runtimeOf(kv), (wait) => listQueues(kv, wait).then(reportOf), failedReport)
+    super(kv.context.runtime, (wait) => listQueues(kv, wait).then(reportOf), failedReport)
   }
 }
 

@@ -1,7 +1,6 @@
 /** Collects what the status handlers serve, from a node or a local store. */
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { workOf } from '../base/store-work.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
@@ -81,7 +80,7 @@ export class Reports {
         ? { ...localProbes(status), warnings: status.warnings }
         : { notLive: notLiveReasons(status), notReady: notReadyReasons(status), warnings: ownWarnings(status) }
     const kv = this.#source.monitor?.kv
-    if (kv && workOf(kv).isShuttingDown) findings.notReady.push('shutting down')
+    if (kv?.context.work.isShuttingDown) findings.notReady.push('shutting down')
     return { ...findings, problems: status.problems }
   }
 

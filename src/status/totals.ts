@@ -7,7 +7,6 @@
  * 2. A measurement that fails hides neither a state nor the last lag.
  * 3. The size of a report is limited.
  */
-import { runtimeOf } from '../base/runtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { maxLag, stateOfTotals, statusOfTotals } from '../totals/status.js'
 import type { TotalsStatus } from '../totals/types.js'
@@ -52,7 +51,7 @@ export function describeLag({ state, lag }: CountedTotals): string | undefined {
 export class TotalsCounter extends CachedCount<TotalsReport> {
   constructor(kv: KV) {
     const lags = new Lags(kv)
-    super(runtimeOf(kv), (wait) => count(kv, lags, wait), failedTotalsReport)
+    super(kv.context.runtime, (wait) => count(kv, lags, wait), failedTotalsReport)
   }
 }
 

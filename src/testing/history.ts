@@ -27,7 +27,17 @@ import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { getOrPut, keysOf, update, valuesOf } from '../kv/calls/kv-conveniences.js'
+import {
+  type CompareAndSet,
+  type ConvenienceOptions,
+  type Entries,
+  getOrPut,
+  keysOf,
+  update,
+  valuesOf,
+  waitOf,
+} from '../kv/calls/kv-conveniences.js'
+import { StoreArguments } from '../kv/calls/store-arguments.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -46,7 +56,6 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv/kv.js'
-import { UpdateOrder } from '../kv/order/update-order.js'
 import { testingShapes } from './option-shapes.js'
 
 /**
@@ -210,7 +219,6 @@ checkedMethods(History.prototype)
  */
 export function recordHistory(kv: KV, history: History, client: string): KV {
   checkSurplus('recordHistory', 3, arguments)
-  const clock = { nowMs: () => history.now() }
   const recordRead = (operation: Operation, entry: KeyValue | undefined) => {
     operation.ret = history.now()
     operation.result = 'ok'
@@ -294,6 +302,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     }
   }
   const recorded: KV = {
+    context: kv.context,
     async get(key: KeyLike, options?: ReadOptions) {
       if (options?.consistency === 'stale') return kv.get(key, options)
       const operation = history.begin({ client, op: 'get', key })
@@ -455,7 +464,23 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     update: (key, change, options) => update(conveniences, key, change, options),
     count: (options) => kv.count(options),
   }
-  const conveniences = { kv: recorded, runtime: clock, updates: new UpdateOrder({ kv: recorded }) }
+  const conveniences: ConvenienceOptions = {
+    kv: recorded,
+    arguments: new StoreArguments(kv.context, { shards: 1 }),
+    updates: { repeat: repeatAtOnce },
+    readState: async (key, wait) => ({ entry: await recorded.get(key, waitOf(wait)), isPermanent: undefined }),
+    inTransaction: () => {
+      throw new InvalidArgumentError('A history cannot record `keepExpiry`: pass `ttlMs` or `lease` instead')
+    },
+  }
   checkedMethods(recorded)
   return recorded
+}
+
+async function repeatAtOnce({ read, attempt }: CompareAndSet): Promise<Entries> {
+  for (let current = await read(); ;) {
+    const outcome = await attempt(current)
+    if ('done' in outcome) return outcome.done
+    current = outcome.current
+  }
 }

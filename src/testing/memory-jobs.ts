@@ -5,12 +5,13 @@
  * 1. A connection runs the tasks of its own jobs, in real time. It can follow and cancel those of the others.
  * 2. It has no files, processes or timers before its first use, or after `close`.
  */
+
 import { tmpdir } from 'node:os'
 import { inBackground } from '../base/background.js'
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
-import type { KV } from '../kv/kv.js'
+import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { JobHandle } from '../mapreduce/api/job-handle.js'
 import type { JobMessenger } from '../mapreduce/api/runner-context.js'
 import { JobRunner } from '../mapreduce/runner.js'
@@ -24,7 +25,7 @@ export type JobHandlers = Map<string, Map<string, RequestHandler>>
 type Options = Pick<JobRunnerOptions, 'jobs' | 'workers'>
 
 export class MemoryJobs {
-  readonly #kv: KV
+  readonly #kv: ExtendedKV
   readonly #options: Options
   readonly #handlers: JobHandlers
   readonly #directory = new RunDirectory(tmpdir())
@@ -32,7 +33,7 @@ export class MemoryJobs {
   #isClosed = false
   readonly #removeDirectory = (): void => this.#directory.remove()
 
-  constructor(kv: KV, options: Options, handlers: JobHandlers) {
+  constructor(kv: ExtendedKV, options: Options, handlers: JobHandlers) {
     this.#kv = kv
     this.#options = options
     this.#handlers = handlers

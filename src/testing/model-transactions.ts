@@ -1,5 +1,5 @@
 /**
- * The transactions of ModelKV. The model is one synchronous map, so a commit validates and writes in a single step, and
+ * The transactions of the model. The model is one synchronous map, so a commit validates and writes in a single step, and
  * needs no locks. A read's position is the store's revision.
  *
  * Invariant: an attempt is valid only if nothing that it read has been written since.
@@ -7,9 +7,11 @@
 import { fromLatin1 } from '../base/bytes.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
+import type { StoreBackend } from '../kv/backend.js'
 import type { LeaseHandle } from '../kv/calls/lease-handle.js'
-import type { KV, WaitOptions } from '../kv/kv.js'
-import { type Turn, Turns } from '../kv/order/turns.js'
+import { copyScanOptions } from '../kv/calls/ranges.js'
+import type { WaitOptions } from '../kv/kv.js'
+import type { Turn, Turns } from '../kv/order/turns.js'
 import type { AttemptFootprint, Committed, Conflict, Coordinator, Remaining } from '../kv/transactions/backend.js'
 import { withResult } from '../kv/transactions/buffered-writes.js'
 import type { WantedLifetime } from '../protocol/entries/expiry.js'
@@ -21,7 +23,7 @@ const maxBackoffMs = 200
 const maxTurnTicks = 50
 
 export interface ModelTransactionOptions {
-  readonly kv: Pick<KV, 'scan' | 'count'>
+  readonly ranges: Pick<StoreBackend, 'scan' | 'count'>
   readonly store: ModelStore
   readonly runtime: Runtime
   readonly turns: Turns
@@ -37,8 +39,8 @@ export interface ModelTransactionOptions {
 }
 
 /** A turn ends after a number of ticks. With a timer, it would block the others for as long as the clock stands still. */
-export function modelTurns(runtime: Runtime): Turns {
-  return new Turns({
+export function turnTimerOf(runtime: Runtime): StoreBackend['turnTimer'] {
+  return {
     schedule(_delayMs, end) {
       let isCancelled = false
       const countDown = (ticks: number) => {
@@ -49,11 +51,11 @@ export function modelTurns(runtime: Runtime): Turns {
         isCancelled = true
       }
     },
-  })
+  }
 }
 
 export function modelCoordinator(options: ModelTransactionOptions, remaining: Remaining): Coordinator {
-  const { kv, store, runtime, turns, call } = options
+  const { ranges, store, runtime, turns, call } = options
   /** A scan is taken to begin at the call, which can only cause more conflicts than its true position. */
   const now = () => ({ group: 0, index: store.revision, shards: [0] })
   // If no time passes during an attempt, none is needed for the next. A clock that stands still then blocks nothing.
@@ -64,11 +66,11 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
     read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
     scan: (range, onPage) => {
       onPage(now())
-      return kv.scan({ ...range, ...remaining() })
+      return ranges.scan(copyScanOptions({ ...range, ...remaining() }))
     },
     count: (range, onPage) => {
       onPage(now())
-      return kv.count({ ...range, ...remaining() })
+      return ranges.count({ ...range, ...remaining() })
     },
     validate: (footprint) => call('read', remaining(), () => findConflict(store, footprint)),
     commit: async (footprint) => {

@@ -12,7 +12,6 @@ import { ClosedError, messageOf, QuorateError, UnavailableError } from '../base/
 import { checkTimeout } from '../base/options/options.js'
 import { backoff, isTransient } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
 import { overdue, pause, waitAtMost } from '../base/waiting.js'
 import { warnOnce } from '../base/warn-once.js'
 import type { WaitOptions } from '../kv/kv.js'
@@ -52,7 +51,7 @@ export class Declaration {
 
   /** Runs a call within its timeout. It also ends when `closed` aborts. */
   async call<Result>(
-    { signal: own, timeoutMs = workOf(this.definition.kv).requestTimeoutMs }: WaitOptions,
+    { signal: own, timeoutMs = this.definition.kv.context.requestTimeoutMs }: WaitOptions,
     { isStale = false, closed }: { readonly isStale?: boolean; readonly closed?: AbortSignal },
     work: (read: Read) => Promise<Result>,
   ): Promise<Result> {
@@ -73,7 +72,7 @@ export class Declaration {
   /** Runs a long call, whose timeout starts again whenever a build or a check advances. */
   step({ signal, timeoutMs }: WaitOptions, work: (read: Read) => Promise<void>): Promise<void> {
     const { kv, runtime } = this.definition
-    const limitMs = timeoutMs ?? workOf(kv).requestTimeoutMs
+    const limitMs = timeoutMs ?? kv.context.requestTimeoutMs
     const stop = linkSignals([signal])
     const supervise = async (read: Read) => {
       const done = work(read)

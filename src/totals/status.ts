@@ -1,7 +1,5 @@
 /** Reads the state of totals, and measures their lag. It needs no function and writes nothing, so any process can. */
-import { runtimeOf } from '../base/runtime.js'
 import { signalOf } from '../base/signals.js'
-import { workOf } from '../base/store-work.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { describeTotals, isBuilt, isStopped, type TotalsRecord } from '../view/stored-totals.js'
 import { isHistoryGone, watchOwn } from './definition.js'
@@ -23,9 +21,9 @@ export async function statusOfTotals(kv: KV, record: TotalsRecord, wait: WaitOpt
 
 /** Resolves to null if the history no longer reaches back to the record's cursor. */
 export async function lagOf(kv: KV, { view, name, cursor }: TotalsRecord, wait: WaitOptions): Promise<number | null> {
-  const timeoutMs = wait.timeoutMs ?? workOf(kv).requestTimeoutMs
+  const timeoutMs = wait.timeoutMs ?? kv.context.requestTimeoutMs
   const failure = `The lag of the ${describeTotals(view, name)} was not measured`
-  using limited = signalOf({ ...wait, timeoutMs }, runtimeOf(kv), failure)
+  using limited = signalOf({ ...wait, timeoutMs }, kv.context.runtime, failure)
   let lag = 0
   try {
     await using watch = watchOwn(kv, { prefix: view, cursor: cursor!, signal: limited.signal })

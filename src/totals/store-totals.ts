@@ -13,8 +13,7 @@ import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback, string, waitShape } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions } from '../base/options/options.js'
-import { runtimeOf } from '../base/runtime.js'
-import { closingSignals, sharedController, whenAborted } from '../base/signals.js'
+import { sharedController, whenAborted } from '../base/signals.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { createLocks, type Locks } from '../lock/index.js'
 import { ownPrefix, totalsPrefix } from '../protocol/keys/reserved-keys.js'
@@ -42,7 +41,7 @@ export class StoreTotals {
 
   constructor(kv: KV) {
     this.#kv = kv
-    const closing = closingSignals.get(kv)
+    const closing = kv.context.closing
     if (closing !== undefined) whenAborted(closing, () => this.#closed.abort(closing.reason))
   }
 
@@ -101,7 +100,15 @@ export class StoreTotals {
     const mapping = { format, totalsOf: totalsOf as Definition['totalsOf'] }
     const root = totalsRootOf(format.encodedPrefix, name)
     const countDeclared = () => this.#declarations.size
-    return { ...mapping, kv, runtime: runtimeOf(kv), name, root, digest: digestOf(mapping.totalsOf), countDeclared }
+    return {
+      ...mapping,
+      kv,
+      runtime: kv.context.runtime,
+      name,
+      root,
+      digest: digestOf(mapping.totalsOf),
+      countDeclared,
+    }
   }
 
   async #openRecord(declared: Omit<Definition, 'id'>, options: WaitOptions): Promise<TotalsRecord> {

@@ -1,11 +1,11 @@
 /**
  * The Store interface: the type of `kv` on a node, a client and a local store. It extends `KV` with common
- * application-level calls. These are built only from `KV` operations, so `KV` stays small for those who implement it.
+ * application-level calls. kv-store.ts implements it.
  */
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { ValueCodec, View } from './view.js'
 
-export type { ClearOptions, ManyUpdater } from '../kv/extended-kv.js'
+export type { ClearOptions } from '../kv/extended-kv.js'
 export type * from '../kv/snapshot.js'
 
 /**

@@ -16,8 +16,6 @@ import { describe } from '../base/options/messages.js'
 import { callback, list, record, string, waitShape } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, takeOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
-import { runtimeOf } from '../base/runtime.js'
-import { workOf } from '../base/store-work.js'
 import { BatchSize } from '../kv/calls/kv-arguments.js'
 import { stepOptions, withCopiedFence } from '../kv/calls/kv-conveniences.js'
 import { checkRangeOptions } from '../kv/calls/ranges.js'
@@ -445,7 +443,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   async #putChecked(key: KeyLike, bytes: Uint8Array, check: UpdateCheck, options: PutOptions): Promise<WriteResult> {
-    const next = stepOptions({ runtime: runtimeOf(this.#kv) }, withCopiedFence({ ...options }))
+    const next = stepOptions({ runtime: this.#kv.context.runtime }, withCopiedFence({ ...options }))
     const { signal, timeoutMs, ifVersion, ifRevision } = next()
     const current = await this.#kv.get(key, { signal, timeoutMs })
     if (current?.version === ifVersion || current?.revision === ifRevision) check(current?.value)
@@ -694,8 +692,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const { bookmarks, cursor, signal, onUnreadable } = options
     const range = this.#followedRange(options)
     const source: FollowSource<Value, Key> = {
-      runtime: runtimeOf(this.#kv),
-      shutdown: workOf(this.#kv).watching.signal,
+      runtime: this.#kv.context.runtime,
+      shutdown: this.#kv.context.work.watching.signal,
       format: this.#format,
       onUnreadable,
       snapshot: (signal) => this.#kv.snapshot({ ...range, withCursor: true, signal }),

@@ -63,7 +63,7 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
         attemptTimeoutMs: Number.POSITIVE_INFINITY,
         maxWaitingOperations: 10,
         maxWaitingBytes: 64 * 1024 * 1024,
-      })
+      }).kv
     }
     try {
       await scenario({ runtime, network: 'reliable', createClient, usedBytes, clients, concurrency: 500 })

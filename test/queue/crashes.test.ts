@@ -1,7 +1,6 @@
 /** Tests which attempts count against a job when workers die, stall or close, and what an idle queue costs. */
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/index.js'
-import { listPartitions } from '../../src/kv/partitions.js'
 import { type Job, type JobScope, Queue, type QueueOptions, type ScanOptions } from '../../src/queue/index.js'
 import { suspectsOf } from '../../src/queue/suspects.js'
 import { openMemory } from '../../src/testing/index.js'
@@ -288,7 +287,7 @@ describe('a worker', () => {
           for await (const entry of kv.scan(options)) if (Buffer.from(entry.key).includes(tag)) yield entry
         },
       })
-      Object.assign(kv, { [listPartitions]: () => ['{slow}', '{other}'].map(partitionOf) })
+      Object.assign(kv.backend, { partitions: () => ['{slow}', '{other}'].map(partitionOf) })
       const txn = kv.txn.bind(kv)
       kv.txn = (request) => {
         kv.txn = txn

@@ -1,7 +1,7 @@
 /** Tests how the settings of a queue are checked, merged, stored and cached. */
 import { expect } from 'chai'
 import { InvalidArgumentError, UnavailableError } from '../../src/base/errors.js'
-import { type Runtime, runtimeOf } from '../../src/base/runtime.js'
+import type { Runtime } from '../../src/base/runtime.js'
 import { applyChanges, checkConfigure } from '../../src/queue/limits/changes.js'
 import { StoredConfiguration } from '../../src/queue/limits/configuration.js'
 import { QueueRecords } from '../../src/queue/records.js'
@@ -104,7 +104,7 @@ describe('the stored settings of a queue', () => {
 
   it('are never stale on a manual clock, for which a change does not wait', async () => {
     await using store = await openMemory()
-    const [writer, reader] = [store.kv, store.connect().kv].map((kv) => open(kv, runtimeOf(kv)))
+    const [writer, reader] = [store.kv, store.connect().kv].map((kv) => open(kv, kv.context.runtime))
     await reader!.current()
     await writer!.change({ paused: true })
     expect(reader!.peek()).to.equal(undefined)

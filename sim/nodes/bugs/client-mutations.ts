@@ -18,9 +18,9 @@ import { Replica } from '../../../src/engine/replica.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { CommandStatus } from '../../../src/protocol/entries/command.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import type { NodeMutation } from './mutation.js'
 
 export const clientMutations: readonly NodeMutation[] = [
@@ -212,7 +212,7 @@ export const clientMutations: readonly NodeMutation[] = [
     plan: 'clients',
     description: 'A resumed watch repeats its last event',
     inject: (seams) => {
-      seams.replace(KvClient, 'watch', (watch) => {
+      seams.replace(KvStore, 'watch', (watch) => {
         return function (options) {
           if (options?.cursor === undefined) return watch.call(this, options)
           const { positions, ...rest } = decodeCursor(options.cursor)

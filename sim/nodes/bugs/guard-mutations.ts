@@ -1,10 +1,8 @@
 /** Injected bugs in what keeps the indexes of views in line with their values: guards, builds and function digests. */
-import { runtimeOf } from '../../../src/base/runtime.js'
 import { pause } from '../../../src/base/waiting.js'
 import { Guards } from '../../../src/engine/machine/guards.js'
 import { Restoration } from '../../../src/engine/machine/restoration.js'
 import { ShardExport } from '../../../src/engine/machine/shard-export.js'
-import { guardBackend } from '../../../src/kv/guard-backend.js'
 import { RestoreAction } from '../../../src/protocol/entries/restore-entry.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { IndexSet } from '../../../src/view/indexes/index-set.js'
@@ -58,11 +56,11 @@ export const guardMutations: readonly NodeMutation[] = [
     plan: 'indexBuilds',
     description: 'A build lists the keys without waiting for its guard',
     inject: (seams) => {
-      seams.replaceGetter(KvClient, guardBackend, (kv, change) => {
-        return async (guard, isSet, wait) => {
-          if (!isSet) return change(guard, isSet, wait)
-          return void pause(runtimeOf(kv), 100)
-            .then(() => change(guard, isSet, wait))
+      seams.replace(KvClient, 'changeGuard', (change) => {
+        return async function (guard, isSet, wait) {
+          if (!isSet) return change.call(this, guard, isSet, wait)
+          return void pause(this.context.runtime, 100)
+            .then(() => change.call(this, guard, isSet, wait))
             .catch(() => {})
         }
       })

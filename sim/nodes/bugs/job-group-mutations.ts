@@ -14,7 +14,7 @@ import { Tokens } from '../../../src/queue/limits/tokens.js'
 import { Outcomes } from '../../../src/queue/outcomes.js'
 import { ScheduleRecords } from '../../../src/queue/schedules/schedule-records.js'
 import { WriteBatcher } from '../../../src/queue/write-batcher.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { limitsPrefix, queuePrefix, statePrefix } from '../checks/queue-keys.js'
 import type { NodeMutation } from './mutation.js'
 
@@ -196,7 +196,7 @@ export const jobGroupMutations: readonly NodeMutation[] = [
     plan: 'completingJobs',
     description: 'The writes of `complete` are committed although the job was cancelled or claimed again',
     inject: (seams) => {
-      seams.replace(KvClient, 'transaction', (transaction) => {
+      seams.replace(KvStore, 'transaction', (transaction) => {
         return function (run, { fence: _, ...options } = {}) {
           return transaction.call(this, run, options)
         }

@@ -4,7 +4,7 @@
 import type { KeyLike, KeyValue } from '../../../src/kv/kv.js'
 import { HeldLock } from '../../../src/lock/handle.js'
 import { Session } from '../../../src/lock/session.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { lockPrefix } from '../clients/lockers.js'
 import type { NodeMutation } from './mutation.js'
 
@@ -17,7 +17,7 @@ export const lockMutations: readonly NodeMutation[] = [
     plan: 'locks',
     description: 'A lock queue entry is written without its lease, and outlives its dead owner',
     inject: (seams) => {
-      seams.replace(KvClient, 'put', (put) => {
+      seams.replace(KvStore, 'put', (put) => {
         return function (key, value, { lease, ...options } = {}) {
           return put.call(this, key, value, lease === undefined || isQueueEntry(key) ? options : { ...options, lease })
         }
@@ -30,7 +30,7 @@ export const lockMutations: readonly NodeMutation[] = [
     plan: 'locks',
     description: 'A waiter watches the wrong key, and never learns that the lock is free',
     inject: (seams) => {
-      seams.replace(KvClient, 'watch', (watch) => {
+      seams.replace(KvStore, 'watch', (watch) => {
         return function (options) {
           if (isQueueEntry(options?.prefix)) return watch.call(this, { ...options, prefix: `${options.prefix}?` })
           return watch.call(this, isQueueEntry(options?.key) ? { ...options, key: `${options.key}?` } : options)
@@ -82,7 +82,7 @@ export const lockMutations: readonly NodeMutation[] = [
     plan: 'locks',
     description: 'A release also deletes the queue entry of the next waiter',
     inject: (seams) => {
-      seams.replace(KvClient, 'delete', (remove) => {
+      seams.replace(KvStore, 'delete', (remove) => {
         return async function (key, options) {
           const removed = await remove.call(this, key, options)
           if (!isQueueEntry(key)) return removed

@@ -3,7 +3,7 @@ import { LeaseLostError } from '../../../src/base/errors.js'
 import { Claim } from '../../../src/queue/claim.js'
 import { Suspects } from '../../../src/queue/suspects.js'
 import { WriteBatcher } from '../../../src/queue/write-batcher.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { jobOutputPrefix } from '../checks/job-ledger.js'
 import { queuePrefix } from '../checks/queue-keys.js'
 import type { NodeMutation } from './mutation.js'
@@ -30,7 +30,7 @@ export const queueMutations: readonly NodeMutation[] = [
     plan: 'lostClaims',
     description: "A handler's write is not fenced by the guard of its attempt",
     inject: (seams) => {
-      seams.replace(KvClient, 'put', (put) => {
+      seams.replace(KvStore, 'put', (put) => {
         return function (key, value, options) {
           return put.call(this, key, value, String(key).startsWith(jobOutputPrefix) ? {} : options)
         }
@@ -56,7 +56,7 @@ export const queueMutations: readonly NodeMutation[] = [
     plan: 'crashingJobs',
     description: 'A job is added although a dead-lettered job has its id',
     inject: (seams) => {
-      seams.replace(KvClient, 'txn', (txn) => {
+      seams.replace(KvStore, 'txn', (txn) => {
         return function (request, options) {
           const conditions = request.if?.filter(({ key }) => !String(key).startsWith(`${queuePrefix}failed/`))
           return txn.call(this, { ...request, if: conditions ?? [] }, options)
@@ -70,7 +70,7 @@ export const queueMutations: readonly NodeMutation[] = [
     plan: 'lostClaims',
     description: 'A job is moved, replaced or cancelled although it has changed since it was read',
     inject: (seams) => {
-      seams.replace(KvClient, 'txn', (txn) => {
+      seams.replace(KvStore, 'txn', (txn) => {
         return function (request, options) {
           const isEdit = options !== undefined && request.if?.some(({ key, revision }) => revision && isQueueKey(key))
           return txn.call(this, isEdit ? { then: request.then } : request, options)

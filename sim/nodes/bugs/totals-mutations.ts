@@ -1,10 +1,11 @@
 /** Injected bugs of live totals. */
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+
 import { Declaration } from '../../../src/totals/declaration.js'
 import { UncheckedChanges } from '../../../src/totals/function-check.js'
 import { GroupSums } from '../../../src/totals/group-sums.js'
 import { type Change, Ledger } from '../../../src/totals/ledger.js'
 import { TotalsReader } from '../../../src/totals/reader.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { isTotalsWrite } from '../clients/totals.js'
 import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutation.js'
@@ -38,7 +39,7 @@ export const totalsMutations: readonly NodeMutation[] = [
     plan: 'totalsHandovers',
     description: "A former maintainer's late write takes effect, although the record has changed",
     inject: (seams) =>
-      seams.replace(KvClient, 'txn', (txn) => {
+      seams.replace(KvStore, 'txn', (txn) => {
         return function (request, options) {
           return txn.call(this, isTotalsWrite(request) ? { ...request, if: [] } : request, options)
         }

@@ -11,7 +11,7 @@ import { JobFinder } from '../../../src/queue/finder.js'
 import { GroupChange } from '../../../src/queue/groups/group-change.js'
 import type { QueueConfiguration } from '../../../src/queue/limits/types.js'
 import type { JobRecord } from '../../../src/queue/records.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import type { ViolationCode } from '../../violation.js'
 import type { Seams } from '../seams.js'
 import type { SimulatedProcess, World } from '../world.js'
@@ -120,7 +120,7 @@ export class QueueLog {
   #observeReads(seams: Seams): void {
     const { world } = this.#environment
     const reads = this.#reads
-    seams.replace(KvClient, 'get', (get) => {
+    seams.replace(KvStore, 'get', (get) => {
       return function (key, options) {
         const reading = get.call(this, key, options)
         if (typeof key !== 'string' || !key.startsWith(settingsPrefix)) return reading

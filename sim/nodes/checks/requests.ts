@@ -12,6 +12,7 @@
 
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
+import type { WriteOutcome } from '../../../src/kv/backend.js'
 import type { ReadPosition } from '../../../src/kv/kv.js'
 import { CommandStatus, CommandType, metaGroup, metaShard } from '../../../src/protocol/entries/command.js'
 import { actionOf, StepAction } from '../../../src/protocol/entries/commit-step.js'
@@ -19,7 +20,6 @@ import { rivalsPrefixOf } from '../../../src/protocol/keys/lock-entries.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../src/protocol/messages/kv-protocol.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import type {
   Operation,
@@ -27,9 +27,9 @@ import type {
   ScanOperation,
   TtlOperation,
   WriteOperation,
-  WriteOutcome,
 } from '../../../src/shard/client/operations.js'
 import type { History, Operation as HistoryLine } from '../../../src/testing/history.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { InvariantViolation, type ViolationCode } from '../../violation.js'
 import type { Seams } from '../seams.js'
 import { SimulatedProcess, type World } from '../world.js'
@@ -108,8 +108,8 @@ export class RequestLedger {
     // A write that the client rejects without sending it, as it does after a lease has ended, may leave its records
     // open. They must not be attributed to the next operation.
     for (const method of ['put', 'delete', 'increment', 'txn', 'batch'] as const) {
-      seams.replace(KvClient, method, (call) => {
-        return function (this: KvClient, ...args: unknown[]) {
+      seams.replace(KvStore, method, (call) => {
+        return function (this: KvStore, ...args: unknown[]) {
           const result = Reflect.apply(call, this, args)
           ledger.#recordsSeen = ledger.#history.operations.length
           return result

@@ -6,7 +6,6 @@ import { isDeepStrictEqual } from 'node:util'
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { QuorateError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
-import { guardBackend } from '../../../src/kv/guard-backend.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { rootOf } from '../../../src/view/indexes/index-layout.js'
@@ -63,12 +62,13 @@ export class NodeIndexes {
   #delayGuardChanges(seams: Seams): void {
     const { world, plan } = this.#environment
     const random = world.stream('guard changes')
-    seams.replaceGetter(KvClient, guardBackend, (_, change) => {
-      const process = world.current
-      if (process === null || this.#isStopped) return change
-      return async (...parameters) => {
-        if (random.chance(0.3)) await pause(process, random.between(0, 3 * plan.tuning.electionTimeoutMs))
-        return change(...parameters)
+    const isStopped = () => this.#isStopped
+    seams.replace(KvClient, 'changeGuard', (change) => {
+      return async function (...parameters) {
+        const process = world.current
+        if (process !== null && !isStopped() && random.chance(0.3))
+          await pause(process, random.between(0, 3 * plan.tuning.electionTimeoutMs))
+        return change.apply(this, parameters)
       }
     })
   }

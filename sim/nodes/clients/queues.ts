@@ -19,7 +19,6 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { Runtime } from '../../../src/base/runtime.js'
-import { workOf } from '../../../src/base/store-work.js'
 import { pause } from '../../../src/base/waiting.js'
 import type { Transaction } from '../../../src/kv/transaction.js'
 import { RetryLater, UnrecoverableError } from '../../../src/queue/errors.js'
@@ -201,7 +200,7 @@ export class NodeQueues {
       }
       this.#applications.set(process, application)
       // Failed attempts are part of the plan, and would otherwise become warnings of the real process.
-      workOf(node.kv).report = () => {}
+      node.kv.context.work.report = () => {}
       task(application).catch(this.#onError)
     })
   }

@@ -13,9 +13,9 @@ import type { TxnRequest, WaitOptions } from '../../../src/kv/kv.js'
 import type { Locks } from '../../../src/lock/index.js'
 import type { Node } from '../../../src/node/node.js'
 import { totalsPrefix } from '../../../src/protocol/keys/reserved-keys.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { Ledger } from '../../../src/totals/ledger.js'
 import type { Amounts, Totals, TotalsReadOptions } from '../../../src/totals/types.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import type { Store } from '../../../src/view/store.js'
 import { type TotalsRecord, totalsRootOf } from '../../../src/view/stored-totals.js'
 import type { Writes } from '../checks/commit-order.js'
@@ -116,7 +116,7 @@ export class NodeTotals {
     const delayMs = () =>
       (!this.#isStopped && random.chance(lateShare) ? random.between(0, 3) : 0) * plan.tuning.electionTimeoutMs
     seams.replaceGetter(Ledger, 'keysPerStep', () => keysPerStep)
-    seams.replace(KvClient, 'txn', (txn) => {
+    seams.replace(KvStore, 'txn', (txn) => {
       return function (request, options) {
         const process = world.current
         if (process === null || !isTotalsWrite(request)) return txn.call(this, request, options)

@@ -17,8 +17,7 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { runtimeOf } from '../../base/runtime.js'
-import { closingSignals, linkSignals, signalOf } from '../../base/signals.js'
+import { linkSignals, signalOf } from '../../base/signals.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
@@ -51,8 +50,8 @@ export async function restoreKeys(
   options: Options,
 ): Promise<RestoreKeysSummary> {
   const target = targetOf(storeOrView, options)
-  using limited = signalOf(options, runtimeOf(target.kv), 'The keys were not restored')
-  using linked = linkSignals([limited.signal, closingSignals.get(target.kv)])
+  using limited = signalOf(options, target.kv.context.runtime, 'The keys were not restored')
+  using linked = linkSignals([limited.signal, target.kv.context.closing])
   const { signal } = linked
   try {
     return await new RangeRestore(target, options, signal).run(input)
@@ -115,7 +114,7 @@ class RangeRestore {
   }
 
   get #ageMs(): number {
-    const nowMs = runtimeOf(this.#target.kv).wallClockMs()
+    const nowMs = this.#target.kv.context.runtime.wallClockMs()
     return Math.max(Math.floor(nowMs - (this.#takenAtMs ?? nowMs)), 0)
   }
 
@@ -144,7 +143,7 @@ class RangeRestore {
     }
     const { summary } = await verify(reader, false, select).finally(() => reader.close())
     if (!(this.#options.keepExpired ?? reader.keepExpired)) this.#takenAtMs = summary.takenAtMs
-    if (hasTtls && this.#takenAtMs !== undefined) checkNotInFuture(this.#takenAtMs, runtimeOf(kv).wallClockMs())
+    if (hasTtls && this.#takenAtMs !== undefined) checkNotInFuture(this.#takenAtMs, kv.context.runtime.wallClockMs())
     if (longestTtlMs > this.#ageMs) return summary
     // Such a call could only delete, and a mistyped range or a wrong time is far more likely than that intent.
     throw new RefusedError(

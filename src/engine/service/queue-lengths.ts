@@ -9,14 +9,12 @@
 import { inBackground } from '../../base/background.js'
 import { fromLatin1, prefixEnd } from '../../base/bytes.js'
 import { type CommandInBatch, type CommandResult, CommandStatus, CommandType } from '../../protocol/entries/command.js'
-import { rivalsPrefixOf } from '../../protocol/keys/lock-entries.js'
+import { maxQueueLength, rivalsPrefixOf } from '../../protocol/keys/lock-entries.js'
 import { ScanForm } from '../../protocol/messages/kv-protocol.js'
 import { maxReplyBytes } from '../../protocol/messages/replies.js'
 import { readOrReport, type ServedReplica } from '../served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
-/** The callers of a longer queue read it themselves. The length is sent as one byte. */
-const maxLength = 255
 /** The number of queues that are read from the database at once. The callers of further ones read them themselves. */
 const maxReads = 64
 
@@ -57,7 +55,7 @@ export class QueueLengths {
     if (this.#reads >= maxReads) return undefined
     const gte = fromLatin1(prefix)
     // A second entry in the queue of a lock is enough to send the caller reading.
-    const maxEntries = prefix.endsWith('/') ? 2 : maxLength
+    const maxEntries = prefix.endsWith('/') ? 2 : maxQueueLength
     const request = {
       gte,
       lt: prefixEnd(gte)!,
@@ -81,7 +79,7 @@ function createsLeasedKey({ type, ifVersion, lifetime }: CommandInBatch): boolea
 }
 
 function withLength(result: CommandResult, length: Length): CommandResult {
-  if (length === undefined || length > maxLength) return result
+  if (length === undefined || length > maxQueueLength) return result
   const { status, version, revision } = result
   return { status, version, revision, body: Uint8Array.of(length) }
 }

@@ -3,7 +3,8 @@ import { Buffer } from 'node:buffer'
 import { copyOf, isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import type { KeyLike, ValueLike } from '../kv.js'
+import type { ReadResult } from '../../protocol/messages/kv-protocol.js'
+import type { KeyLike, KeyValue, ValueLike } from '../kv.js'
 
 /** Copies the bytes of a key, value or range bound. The caller may reuse its buffer while a retry still needs them. */
 export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
@@ -22,6 +23,11 @@ export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
 /** Copies bytes, so that the caller cannot change them any more. Any other input is returned unchanged. */
 export function copy<Input extends ValueLike | undefined>(input: Input): Input {
   return isBytes(input) ? (Buffer.from(toBytes(input)) as Uint8Array as Input) : input
+}
+
+/** Copies the value of a read, which is a view of a frame that contains many others. */
+export function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
+  return result && { key, value: copyOf(result.value), version: result.version, revision: result.revision }
 }
 
 /** Returns a lower bound on the size of a key or value, without encoding it. It is 0 for any other input. */

@@ -7,23 +7,24 @@
  * 2. The results share no memory with the caller.
  * 3. Copying stops at a limit, so the size of an argument that is refused does not matter.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
 import { checkArgument, checkPart, noOptions } from '../../base/options/options.js'
-import { workOf } from '../../base/store-work.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
 import { maxTtlMs, type WantedLifetime } from '../../protocol/entries/expiry.js'
 import { isInteger } from '../../protocol/entries/integer.js'
 import { type KeyCondition, type Step, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
-import { maxLimits, pendingLimits, type WriteLimits } from '../../protocol/limits.js'
+import { pendingLimits, type WriteLimits } from '../../protocol/limits.js'
 import type {
   BatchOperation,
   Compare,
   Fence,
   KeyLike,
+  KV,
   LifetimeOptions,
   PutOperation,
   TxnOperation,
@@ -296,9 +297,8 @@ export class BatchSize {
   readonly #maxBytes: number
   #bytes = 0
 
-  /** An application's wrapper of a store does not reveal its limits, so it gets the highest that a store can have. */
-  static for(kv: object, operations: number): BatchSize {
-    return new BatchSize(workOf(kv).batchLimits ?? maxLimits, operations)
+  static for(kv: KV, operations: number): BatchSize {
+    return new BatchSize(kv.context.limits, operations)
   }
 
   /** Throws InvalidArgumentError `TOO_MANY_OPERATIONS`. */

@@ -1,5 +1,5 @@
 /**
- * The KV calls that are composed from other KV calls. Every implementation of KV uses these functions.
+ * The KV calls that are composed from other KV calls.
  *
  * Invariant: each call is exactly as atomic as the transaction that it ends with. Whatever it read earlier becomes a
  * condition of that transaction.
@@ -9,11 +9,9 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { callback, list } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions } from '../../base/options/options.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
-import { whenAborted } from '../../base/signals.js'
-import { workOf } from '../../base/store-work.js'
+import type { Runtime } from '../../base/runtime.js'
 import { maxLimits } from '../../protocol/limits.js'
-import type { ManyUpdater } from '../extended-kv.js'
+import type { StoreContext } from '../context.js'
 import type {
   BatchOperation,
   Compare,
@@ -22,8 +20,8 @@ import type {
   KeyValue,
   KV,
   LifetimeOptions,
+  ManyUpdater,
   TxnOperationResult,
-  TxnRequest,
   UpdateOptions,
   Updater,
   ValueSource,
@@ -33,28 +31,22 @@ import type {
 import { kvShapes } from '../option-shapes.js'
 import { copy, copyBytes, leastBytesOf } from './copies.js'
 import { BatchSize } from './kv-arguments.js'
+import type { StoreArguments } from './store-arguments.js'
 import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
 
-/** What the composed calls need from a KV implementation. */
+/** What the composed calls need from their store. */
 export interface ConvenienceOptions {
-  readonly kv: Pick<KV, 'get' | 'txn' | 'ttlMs'>
-  readonly runtime: Pick<Runtime, 'nowMs'>
-  /** The implementation's default timeout for the whole call. If it is absent, each step has its own timeout. */
-  readonly requestTimeoutMs?: number
-  /**
-   * Throws the validation error that `txn` would throw. An invalid call thus fails before anything is sent, regardless
-   * of the key's current value.
-   */
-  readonly check?: (request: TxnRequest, options: FenceOptions) => void
-  readonly awaitWithin?: AwaitWithin
+  readonly kv: KV
+  /** An invalid call fails before anything is sent, regardless of the key's current value. */
+  readonly arguments: StoreArguments
   readonly updates: Repeater
   /** Like `kv.get`, but may also tell that the key is permanent, which saves a request for its time to live. */
-  readonly readState?: (
+  readonly readState: (
     key: KeyLike,
     options: WaitOptions,
-  ) => Promise<{ readonly entry: KeyValue | undefined; readonly isPermanent?: boolean | undefined }>
-  /** Runs an update as a transaction. Without it, `keepExpiry` is refused. */
-  readonly inTransaction?: (keys: readonly KeyLike[], change: Change, options: UpdateOptions) => Promise<Entries>
+  ) => Promise<{ readonly entry: KeyValue | undefined; readonly isPermanent: boolean | undefined }>
+  /** Runs an update as a transaction, which `keepExpiry` needs. */
+  readonly inTransaction: (keys: readonly KeyLike[], change: Change, options: UpdateOptions) => Promise<Entries>
 }
 
 export type Entries = (KeyValue | undefined)[]
@@ -79,46 +71,9 @@ export interface Repeater {
   repeat(update: CompareAndSet): Promise<Entries>
 }
 
-/**
- * Waits for a promise until the call times out or is aborted, or the store closes. `what` completes the sentence "The
- * deadline passed before".
- */
-export type AwaitWithin = <Result>(
-  promise: PromiseLike<Result>,
-  next: () => WaitOptions,
-  what: string,
-) => Promise<Result>
-
-/** Creates a store's `AwaitWithin`. The promise always gets a rejection handler, because it may fail after the wait. */
-export function createAwaitWithin(runtime: Runtime, requestTimeoutMs: number, closed: AbortSignal): AwaitWithin {
-  return (pending, next, what) =>
-    new Promise((resolve, reject) => {
-      let cancelTimer: Cancel | undefined
-      let leaveSignal: Cancel | undefined
-      let leaveClosed: Cancel | undefined
-      const end = <Value>(settle: (value: Value) => void, value: Value) => {
-        leaveSignal?.()
-        leaveClosed?.()
-        cancelTimer?.()
-        settle(value)
-      }
-      pending.then(
-        (value) => end(resolve, value),
-        (error) => end(reject, error),
-      )
-      const { timeoutMs = requestTimeoutMs, signal } = next()
-      if (signal?.aborted) return reject(signal.reason)
-      if (closed.aborted) return reject(closed.reason)
-      leaveSignal = signal && whenAborted(signal, () => end(reject, signal.reason))
-      leaveClosed = whenAborted(closed, () => end(reject, closed.reason))
-      const onTimeout = () => end(reject, new UnavailableError(`The deadline passed before ${what}`, 'TIMEOUT'))
-      if (Number.isFinite(timeoutMs)) cancelTimer = runtime.schedule(timeoutMs, onTimeout)
-    })
-}
-
 /** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
 export function stepOptions<Options extends WaitOptions>(
-  { runtime, requestTimeoutMs }: Pick<ConvenienceOptions, 'runtime' | 'requestTimeoutMs'>,
+  { runtime, requestTimeoutMs }: { readonly runtime: Pick<Runtime, 'nowMs'>; readonly requestTimeoutMs?: number },
   options: Options,
 ): () => Options {
   const { timeoutMs = requestTimeoutMs } = options
@@ -145,11 +100,11 @@ export function withCopiedFence<Options extends FenceOptions>(options: Options):
 
 /** Returns the result of a caller's function, waiting within the call's deadline if the result is a promise. */
 export function resultOf<Result>(
-  { awaitWithin }: Pick<ConvenienceOptions, 'awaitWithin'>,
+  { awaitWithin }: StoreContext,
   result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
 ): Result | PromiseLike<Result> {
-  if (awaitWithin === undefined || !isPending(result)) return result
+  if (!isPending(result)) return result
   return awaitWithin(result, next, 'the callback returned a value')
 }
 
@@ -181,32 +136,35 @@ export function waitOf({ signal, timeoutMs }: WaitOptions): WaitOptions {
 
 /** Implements `KV.getOrPut`. */
 export async function getOrPut(
-  context: ConvenienceOptions,
+  store: ConvenienceOptions,
   key: KeyLike,
   value: ValueSource,
   options: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<KeyValue & { readonly created: boolean }> {
   // A value above the limit is left for the check that refuses it for good.
   const bytes = Math.min(leastBytesOf(value), maxLimits.maxValueBytes)
-  return workOf(context.kv).limits.writes.during(1, bytes, () => readOrCreate(context, key, value, options))
+  return store.kv.context.work.limits.writes.during(1, bytes, () => readOrCreate(store, key, value, options))
 }
 
 async function readOrCreate(
-  context: ConvenienceOptions,
+  store: ConvenienceOptions,
   key: KeyLike,
   value: ValueSource,
   callOptions: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<KeyValue & { readonly created: boolean }> {
   const [expiry, options] = splitExpiry(checkOptions(kvShapes.change, callOptions))
-  const { kv } = context
-  const next = stepOptions(context, options)
+  const { kv } = store
+  const next = stepOptions(kv.context, options)
   // Copy the arguments, because the caller may reuse its buffers while this call waits.
   const keyCopy = copy(key)
-  context.check?.({ then: [{ put: keyCopy, value: typeof value === 'function' ? '' : value, ...expiry }] }, options)
+  store.arguments.txn({ then: [{ put: keyCopy, value: typeof value === 'function' ? '' : value, ...expiry }] }, options)
   const source = typeof value === 'function' ? value : copy(value)
   const found = await kv.get(keyCopy, waitOf(next()))
   if (found !== undefined) return { ...found, created: false }
-  const content = copyBytes(typeof source === 'function' ? await resultOf(context, source(), next) : source, 'a value')
+  const content = copyBytes(
+    typeof source === 'function' ? await resultOf(kv.context, source(), next) : source,
+    'a value',
+  )
   for (;;) {
     const outcome = await tryWrite(
       kv,
@@ -222,7 +180,7 @@ async function readOrCreate(
 
 /** Implements `KV.update`. */
 export async function update(
-  context: ConvenienceOptions,
+  store: ConvenienceOptions,
   key: KeyLike,
   updater: Updater,
   callOptions: UpdateOptions | undefined,
@@ -230,32 +188,32 @@ export async function update(
   const checked = checkOptions(kvShapes.update, callOptions)
   checkArgument('change', updater, callback)
   const [expiry, options] = splitExpiry(checked)
-  const { kv } = context
-  const next = stepOptions(context, options)
+  const { kv } = store
+  const next = stepOptions(kv.context, options)
   const keyCopy = copy(key)
   const keys = [keyCopy]
-  context.check?.({ then: [{ put: keyCopy, value: '', ...expiry }] }, options)
+  store.arguments.txn({ then: [{ put: keyCopy, value: '', ...expiry }] }, options)
   const change = changeOfOne(updater)
-  if (checked.keepExpiry) return (await updateKeepingExpiry(context, keys, change, { ...next(), ...expiry }))[0]
+  if (checked.keepExpiry)
+    return (await store.inTransaction(keys, change, { ...next(), ...expiry, keepExpiry: true }))[0]
   let permanent: KeyValue | undefined
   const read = async () => {
-    if (context.readState === undefined) return [await kv.get(keyCopy, waitOf(next()))]
-    const { entry, isPermanent } = await context.readState(keyCopy, next())
+    const { entry, isPermanent } = await store.readState(keyCopy, next())
     if (isPermanent) permanent = entry
     return [entry]
   }
   const attempt = async (current: Entries): Promise<WriteOutcome<Entries, Entries>> => {
     const condition = { key: keyCopy, revision: current[0]?.revision ?? 0 }
-    const values = await resultOf(context, change(current), next)
+    const values = await resultOf(kv.context, change(current), next)
     const [value] = values
     if (value === undefined) return { done: current }
-    if (!namesExpiry(expiry) && current[0] !== permanent) await checkAllPermanent(context, keys, current, values, next)
+    if (!namesExpiry(expiry) && current[0] !== permanent) await checkAllPermanent(store, keys, current, values, next)
     const operation = value === null ? { delete: keyCopy } : { put: keyCopy, value, ...expiry }
     const outcome = await tryWrite(kv, condition, operation, next)
     if (!('done' in outcome)) return { current: [outcome.current] }
     return { done: entriesAfter(keys, current, values, () => outcome.done as WriteResult) }
   }
-  return (await context.updates.repeat({ keys, next, read, attempt, shared: { change, expiry } }))[0]
+  return (await store.updates.repeat({ keys, next, read, attempt, shared: { change, expiry } }))[0]
 }
 
 /** Applies a function to a result. It stays synchronous if it can, because a promise needs a timer for the deadline. */
@@ -267,7 +225,7 @@ function after<Input, Output>(
 }
 
 /** With `kv`, it stops copying the new values at that store's limit for a batch. */
-export function changeOfMany(updater: ManyUpdater, kv?: object): Change {
+export function changeOfMany(updater: ManyUpdater, kv?: KV): Change {
   return (current) => {
     const checks = current.map(rememberValue)
     // The updater gets a copy of the list, which it may sort or empty.
@@ -294,17 +252,6 @@ export function changeOfOne(updater: Updater): Change {
   )
 }
 
-export function updateKeepingExpiry(
-  { inTransaction }: ConvenienceOptions,
-  keys: readonly KeyLike[],
-  change: Change,
-  options: UpdateOptions,
-): Promise<Entries> {
-  if (inTransaction === undefined)
-    throw new InvalidArgumentError('`keepExpiry` needs a store with transactions: pass `ttlMs` or `lease` instead')
-  return inTransaction(keys, change, { ...options, keepExpiry: true })
-}
-
 /**
  * Throws InvalidArgumentError if a write would make an expiring key permanent. The expiries are read after the entries
  * and before the compare-and-set, so they belong to those entries if it succeeds.
@@ -319,7 +266,7 @@ export async function checkAllPermanent(
   const replaced = keys.filter((_, at) => current[at] !== undefined && values[at] != null)
   const check = async (key: KeyLike) => {
     // Reads share requests, unlike the calls of `ttlMs`.
-    if (!(await readState?.(key, next()))?.isPermanent) checkPermanent(key, await kv.ttlMs(key, waitOf(next())))
+    if (!(await readState(key, next())).isPermanent) checkPermanent(key, await kv.ttlMs(key, waitOf(next())))
   }
   await Promise.all(replaced.map(check))
 }

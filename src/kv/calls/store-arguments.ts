@@ -1,17 +1,22 @@
 /**
- * StoreArguments checks and converts the arguments of one store's calls. The client, the model and indexed views all
- * use it, so they refuse the same calls with the same errors.
+ * StoreArguments checks and converts the arguments of one store's calls. The store and its indexed views both use it, so
+ * they refuse the same calls with the same errors.
  *
  * Invariant: the number of shards is read for each call, because it may change when a node joins its cluster.
  */
-import type { CommandFence } from '../../protocol/entries/command.js'
+import { type CommandFence, CommandType } from '../../protocol/entries/command.js'
+import type { WantedLifetime } from '../../protocol/entries/expiry.js'
+import { encodeInteger } from '../../protocol/entries/integer.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
+import { shardOf } from '../../protocol/keys/sharding.js'
 import type { WriteLimits } from '../../protocol/limits.js'
+import type { StoreContext } from '../context.js'
 import type {
   BatchOperation,
   FenceOptions,
   KeyLike,
   LifetimeOptions,
+  PutOptions,
   TxnRequest,
   ValueLike,
   WatchOptions,
@@ -20,7 +25,9 @@ import type {
 import {
   batchOf,
   checkCount,
+  expiryOf,
   fenceOf,
+  incrementBy,
   keyBytes,
   leasesOf,
   listOf,
@@ -32,19 +39,36 @@ import {
 import type { LeaseHandle } from './lease-handle.js'
 import { keyRange, rangeOf } from './ranges.js'
 
-/** A valid `txn` or `batch`, with the leases that its writes are attached to. */
-export interface CheckedTransaction extends ShardTransaction {
+interface Checked {
+  readonly shard: number
+  readonly fence: CommandFence | undefined
+  /** The leases that its writes are attached to. */
   readonly leases: readonly LeaseHandle[]
 }
 
+/** A valid `put`, `delete` or `increment`. The value of an increment is its encoded amount. */
+export interface CheckedWrite extends Checked {
+  readonly type: CommandType
+  readonly key: Uint8Array
+  readonly value: Uint8Array | null
+  readonly ifVersion: number | undefined
+  readonly ifRevision: number | undefined
+  readonly lifetime: WantedLifetime
+}
+
+/** A valid `txn` or `batch`. */
+export interface CheckedTransaction extends Checked, ShardTransaction {}
+
+const noLeases: readonly LeaseHandle[] = []
+
 export class StoreArguments {
-  readonly #store: object
+  readonly #context: StoreContext
   readonly #limits: WriteLimits
   readonly #sharding: { readonly shards: number }
 
-  constructor(store: object, limits: WriteLimits, sharding: { readonly shards: number }) {
-    this.#store = store
-    this.#limits = limits
+  constructor(context: StoreContext, sharding: { readonly shards: number }) {
+    this.#context = context
+    this.#limits = context.limits
     this.#sharding = sharding
   }
 
@@ -60,9 +84,26 @@ export class StoreArguments {
     return valueBytes(value, this.#limits)
   }
 
-  /** Returns the lease of a single write, if it has one. `expiryOf` must have validated the options already. */
-  leases(options: LifetimeOptions): LeaseHandle[] {
-    return leasesOf([options], this.#store)
+  put(key: KeyLike, value: ValueLike, options: PutOptions): CheckedWrite {
+    return this.#write(CommandType.put, key, this.value(value), options)
+  }
+
+  delete(key: KeyLike, options: WriteOptions): CheckedWrite {
+    return this.#write(CommandType.delete, key, null, options)
+  }
+
+  increment(key: KeyLike, by: number | bigint | undefined, options: PutOptions): CheckedWrite {
+    return this.#write(CommandType.increment, key, encodeInteger(incrementBy(by)), options)
+  }
+
+  #write(type: CommandType, givenKey: KeyLike, value: Uint8Array | null, options: PutOptions): CheckedWrite {
+    const key = this.key(givenKey)
+    const lifetime = expiryOf(options)
+    const leases = options.lease === undefined ? noLeases : leasesOf([options], this.#context)
+    this.checkConditions(options)
+    const { ifVersion, ifRevision } = options
+    const shard = shardOf(key, this.#sharding.shards)
+    return { type, shard, key, value, ifVersion, ifRevision, fence: this.fence(options, shard), lifetime, leases }
   }
 
   checkConditions({ ifVersion, ifRevision }: WriteOptions): void {
@@ -74,22 +115,18 @@ export class StoreArguments {
     return fenceOf(fence, shard, this.#sharding.shards, this.#limits)
   }
 
-  txn(request: TxnRequest, defaults?: LifetimeOptions): CheckedTransaction {
-    const { shard, transaction } = transactionOf(request, this.#sharding.shards, this.#limits, defaults)
-    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this.#store, defaults)
-    return { shard, transaction, leases }
-  }
-
-  /** Validates a transaction that will be sent later, and throws the error that the store's `txn` would throw. */
-  readonly checkTxn = (request: TxnRequest, options: FenceOptions): void => {
-    this.fence(options, this.txn(request).shard)
+  txn(request: TxnRequest, options: FenceOptions & LifetimeOptions): CheckedTransaction {
+    const { shard, transaction } = transactionOf(request, this.#sharding.shards, this.#limits, options)
+    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this.#context, options)
+    return { shard, transaction, leases, fence: this.fence(options, shard) }
   }
 
   /** Returns null for an empty batch. */
-  batch(operations: readonly BatchOperation[], defaults: LifetimeOptions): CheckedTransaction | null {
+  batch(operations: readonly BatchOperation[], options: FenceOptions & LifetimeOptions): CheckedTransaction | null {
     if (listOf(operations, 'operations').length === 0) return null
-    const { shard, transaction } = batchOf(operations, this.#sharding.shards, this.#limits, defaults)
-    return { shard, transaction, leases: leasesOf(operations, this.#store, defaults) }
+    const { shard, transaction } = batchOf(operations, this.#sharding.shards, this.#limits, options)
+    const leases = leasesOf(operations, this.#context, options)
+    return { shard, transaction, leases, fence: this.fence(options, shard) }
   }
 
   watchRange(options: WatchOptions): KeyRange {

@@ -1,5 +1,5 @@
 /**
- * The calls that Store adds to KV. Every implementation of Store uses these functions.
+ * The calls that Store adds to KV.
  *
  * Invariant: each call is exactly as atomic as the transactions that it consists of; see its description in
  * extended-kv.ts.
@@ -10,12 +10,12 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { callback } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions } from '../../base/options/options.js'
-import type { ManyUpdater } from '../extended-kv.js'
 import type {
   FenceOptions,
   KeyLike,
   KeyValue,
   LifetimeOptions,
+  ManyUpdater,
   TxnOperation,
   UpdateOptions,
   WriteResult,
@@ -35,7 +35,6 @@ import {
   splitExpiry,
   stepOptions,
   update,
-  updateKeepingExpiry,
 } from './kv-conveniences.js'
 import { checkTouchOptions, namesExpiry } from './update-rules.js'
 
@@ -46,17 +45,17 @@ export interface StoreCallOptions extends ConvenienceOptions {
 
 /** Implements `Store.touch`. */
 export async function touch(
-  context: StoreCallOptions,
+  store: StoreCallOptions,
   key: KeyLike,
   options: (FenceOptions & LifetimeOptions) | undefined,
 ): Promise<boolean> {
-  const alone = { ...context, updates: context.touches }
+  const alone = { ...store, updates: store.touches }
   return (await update(alone, key, (current) => current?.value, checkTouchOptions(options))) !== undefined
 }
 
 /** Implements `Store.updateMany`. */
 export async function updateMany(
-  context: ConvenienceOptions,
+  store: ConvenienceOptions,
   keys: readonly KeyLike[],
   updater: ManyUpdater,
   callOptions: UpdateOptions | undefined,
@@ -64,8 +63,8 @@ export async function updateMany(
   const checked = checkOptions(kvShapes.update, callOptions)
   checkArgument('change', updater, callback)
   const [expiry, options] = splitExpiry(checked)
-  const { kv } = context
-  const next = stepOptions(context, options)
+  const { kv } = store
+  const next = stepOptions(kv.context, options)
   const keySize = BatchSize.for(kv, listOf(keys, 'keys').length)
   const keyCopies = keys.map((key) => copy(keySize.add(key)))
   checkDistinct(keyCopies)
@@ -75,7 +74,7 @@ export async function updateMany(
     then,
     else: gets,
   })
-  context.check?.(
+  store.arguments.txn(
     request(
       [],
       keyCopies.map((key) => ({ put: key, value: '', ...expiry })),
@@ -83,14 +82,14 @@ export async function updateMany(
     options,
   )
   const change = changeOfMany(updater, kv)
-  if (checked.keepExpiry) return updateKeepingExpiry(context, keyCopies, change, { ...next(), ...expiry })
+  if (checked.keepExpiry) return store.inTransaction(keyCopies, change, { ...next(), ...expiry, keepExpiry: true })
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   const read = async () => (await kv.txn({ then: gets }, next())).results as Entries
   const attempt: CompareAndSet['attempt'] = async (current) => {
-    const values = await resultOf(context, change(current), next)
+    const values = await resultOf(kv.context, change(current), next)
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return { done: current }
-    if (!namesExpiry(expiry)) await checkAllPermanent(context, keyCopies, current, values, next)
+    if (!namesExpiry(expiry)) await checkAllPermanent(store, keyCopies, current, values, next)
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
       return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ...expiry }
@@ -100,7 +99,7 @@ export async function updateMany(
     const resultsByKey = new Map(written.map((at, position) => [at, results[position] as WriteResult]))
     return { done: entriesAfter(keyCopies, current, values, (at) => resultsByKey.get(at)!) }
   }
-  return context.updates.repeat({ keys: keyCopies, next, read, attempt })
+  return store.updates.repeat({ keys: keyCopies, next, read, attempt })
 }
 
 /** Both mentions of a key would receive its old value, and the later write would undo the earlier one. */

@@ -13,6 +13,8 @@
  *    other's rounds.
  * 5. The work for a round does not depend on the number of calls that wait behind it.
  */
+
+import type { AwaitWithin } from '../../base/await-within.js'
 import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { detached } from '../../base/detached.js'
@@ -21,7 +23,6 @@ import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { type Access, accessOf, type Footprint, type Ticket } from '../../protocol/keys/footprint.js'
 import { maxReservationMs } from '../../protocol/messages/transaction-protocol.js'
-import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { WaitOptions } from '../kv.js'
 import type { KeyState, Remaining } from '../transactions/backend.js'
 import { maxRoundMs, type QueuedCall, Round, RoundTurns } from './commit-round.js'

@@ -12,58 +12,48 @@
  * 2. A call that could not share tries again only if it keeps losing. A compare-and-set reserves nothing, so the rounds
  *    of other processes would starve it.
  */
-import { workOf } from '../../base/store-work.js'
-import type { AwaitWithin, Change, CompareAndSet, Entries, Repeater } from '../calls/kv-conveniences.js'
-import type { KeyLike, UpdateOptions } from '../kv.js'
-import { type Turn, type Turns, writesOf } from './turns.js'
+import type { StoreBackend } from '../backend.js'
+import type { CompareAndSet, Entries, Repeater } from '../calls/kv-conveniences.js'
+import { runSharedUpdate } from '../transactions/run-update.js'
+import { type Turn, Turns, writesOf } from './turns.js'
 
 const maxTurnMs = 1000
 /** An update that has lost this often to other processes joins a commit queue, which reserves the key. */
 const maxLosses = 3
 
-/** Lets the contending updates of a key share commits, with each other and with transactions. */
-export interface UpdateSharing {
-  /** Whether an update should share. `isHeldUp` means that it has waited for another update, or keeps losing. */
-  shouldShare(key: KeyLike, isHeldUp: boolean): boolean
-  /** Resolves to null if the update had no effect, and must go on alone. */
-  update(key: KeyLike, change: Change, options: UpdateOptions): Promise<{ readonly done: Entries } | null>
-}
-
-export interface UpdateOrderOptions {
-  /** The store against whose limit the calls count. */
-  readonly kv: object
-  /** Without it, contending calls retry at once. */
-  readonly turns?: Turns
-  readonly sharing?: UpdateSharing
-  readonly awaitWithin?: AwaitWithin
-}
-
 export class UpdateOrder implements Repeater {
-  readonly #options: UpdateOrderOptions
+  readonly #backend: StoreBackend
+  readonly #turns: Turns
+  /** Whether the contending updates of a key share commits, with each other and with transactions. */
+  readonly #sharesCommits: boolean
 
-  constructor(options: UpdateOrderOptions) {
-    this.#options = options
+  constructor(backend: StoreBackend, { sharesCommits }: { readonly sharesCommits: boolean }) {
+    this.#backend = backend
+    this.#turns = new Turns(backend.turnTimer)
+    this.#sharesCommits = sharesCommits
   }
 
   async repeat({ keys, next, read, attempt, shared }: CompareAndSet): Promise<Entries> {
-    const { kv, turns, sharing, awaitWithin } = this.#options
+    const [backend, turns] = [this.#backend, this.#turns]
+    const { work, awaitWithin } = backend.context
     /** The call does not try to share before it has lost this often. */
     let minLosses = 0
     let turn: Turn | undefined
     let lost: { readonly current: Entries } | undefined
-    const limit = workOf(kv).limits.writes
+    const limit = work.limits.writes
     limit.add(1, 0)
     try {
       for (let losses = 0; ; losses++) {
-        const isContended = losses > 0 || turns?.isContended(keys)
-        if (isContended && (turn === undefined || turn.hasEnded)) turn = turns?.join(writesOf(keys))
+        const isContended = losses > 0 || turns.isContended(keys)
+        if (isContended && (turn === undefined || turn.hasEnded)) turn = turns.join(writesOf(keys))
         const waiting = turn?.waiting
-        if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
-        if (shared && losses >= minLosses && sharing?.shouldShare(keys[0]!, Boolean(waiting) || losses >= maxLosses)) {
+        if (waiting) await awaitWithin(waiting, next, 'the earlier updates of the key had finished')
+        const mayShare = this.#sharesCommits && shared !== undefined && losses >= minLosses
+        if (mayShare && backend.shouldShare(keys[0]!, Boolean(waiting) || losses >= maxLosses)) {
           minLosses = losses + 1 + maxLosses
           turn?.end()
           turn = lost = undefined
-          const outcome = await sharing.update(keys[0]!, shared.change, { ...next(), ...shared.expiry })
+          const outcome = await runSharedUpdate(backend, keys[0]!, shared.change, { ...next(), ...shared.expiry })
           if (outcome !== null) return outcome.done
           continue
         }

@@ -11,28 +11,18 @@
  * 1. A write commits only after the earlier writes of its keys have committed or ended.
  * 2. No call holds a position while it waits for a function of the application, which may itself write the key.
  */
+
+import { type AwaitWithin, createAwaitWithin } from '../../base/await-within.js'
 import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
 import { accessOf } from '../../protocol/keys/footprint.js'
-import { type AwaitWithin, createAwaitWithin, stepOptions } from '../calls/kv-conveniences.js'
+import { stepOptions } from '../calls/kv-conveniences.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import type { WaitOptions } from '../kv.js'
 import type { TransactionFunction } from '../transaction.js'
-import { notShared, type TransactionBackend } from '../transactions/backend.js'
+import { notShared } from '../transactions/backend.js'
+import { runCountedTransaction } from '../transactions/run-transaction.js'
 import { KeyOrder } from './key-order.js'
-
-/** The name of a store's getter for its `OrderingBackend`. */
-export const orderingBackend = Symbol('ordering backend')
-
-/** What a view needs of its store to order the transactions of one key. */
-export interface OrderingBackend extends Pick<TransactionBackend, 'runtime' | 'requestTimeoutMs'> {
-  /** Runs a transaction with a `sharedKey`. It is absent if the store shares no commits. */
-  readonly share?: <Result>(
-    run: TransactionFunction<Result>,
-    options: WaitOptions,
-    sharedKey: string,
-  ) => Promise<Result>
-}
 
 export interface OrderedWrite<Result> {
   readonly names: readonly string[]
@@ -63,31 +53,28 @@ const maxSeriesCalls = 128
 /** The last call deletes the sequence key, unless its process dies first. */
 const sequenceLifetime = { ttlMs: 60_000 }
 const earlierWrites = 'the earlier writes of the key had finished'
-const orders = new WeakMap<object, WriteOrder>()
 
 export class WriteOrder {
   readonly #kv: ExtendedKV
-  readonly #backend: OrderingBackend
   readonly #awaitWithin: AwaitWithin
   readonly #order = new KeyOrder()
   /** The series at the end of each key's line, as long as calls can join it. */
   readonly #open = new Map<string, Call[]>()
 
   static of(kv: ExtendedKV): WriteOrder {
-    return orders.getOrInsertComputed(kv, () => new WriteOrder(kv))
+    return kv.context.caches.of('write order', () => new WriteOrder(kv))
   }
 
   constructor(kv: ExtendedKV) {
     this.#kv = kv
-    this.#backend = Reflect.get(kv, orderingBackend)
-    const { runtime, requestTimeoutMs } = this.#backend
+    const { runtime, requestTimeoutMs } = kv.context
     // If the store closes, the first write fails, and so does each of the others in its turn.
     this.#awaitWithin = createAwaitWithin(runtime, requestTimeoutMs, new AbortController().signal)
   }
 
   /** Starts the deadline of a call. */
   stepOptions({ signal, timeoutMs }: WaitOptions): () => WaitOptions {
-    return stepOptions(this.#backend, { signal, timeoutMs })
+    return stepOptions(this.#kv.context, { signal, timeoutMs })
   }
 
   hasPendingWrites(names: readonly string[]): boolean {
@@ -151,10 +138,10 @@ export class WriteOrder {
 
   /** A call that fails holds up the rest of its group, so the size of a group follows the success of the last one. */
   async #serve(series: readonly Call[], sequenceKeyOf: OrderedWrite<unknown>['sequenceKeyOf']): Promise<void> {
-    for (let size = this.#backend.share === undefined ? 1 : series.length; ;) {
+    for (let size = series.length; ;) {
       const group = series.filter(({ hasEnded }) => !hasEnded).slice(0, size)
       if (group.length === 0) return
-      const sequenceKey = group.length > 1 ? sequenceKeyOf(this.#backend.runtime.randomBytes(12)) : undefined
+      const sequenceKey = group.length > 1 ? sequenceKeyOf(this.#kv.context.runtime.randomBytes(12)) : undefined
       const tries = group.map(
         (call, number) =>
           new Promise<boolean>((resolve) => {
@@ -173,6 +160,8 @@ export class WriteOrder {
   async #commit<Result>({ names, next, prepare, run }: OrderedWrite<Result>, slot: Slot | undefined): Promise<Result> {
     if (prepare !== undefined) await prepare()
     if (slot === undefined) return this.#kv.transaction(run, next())
+    const { backend } = this.#kv
+    if (!backend.shouldShare(names[0]!, true)) throw notShared
     const { sequenceKey, number, isLast } = slot
     const runInSequence: TransactionFunction<Result> = async (tx) => {
       const found = number === 0 ? undefined : await tx.get(sequenceKey)
@@ -182,6 +171,6 @@ export class WriteOrder {
       else tx.put(sequenceKey, `${number + 1}`, sequenceLifetime)
       return result
     }
-    return this.#backend.share!(runInSequence, next(), names[0]!)
+    return runCountedTransaction(backend, runInSequence, next(), names[0]!)
   }
 }

@@ -9,14 +9,14 @@ import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkOptions, checkTimeout, noOptions } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { Cancel } from '../../base/runtime.js'
 import { contains, encloses, isEmptyRange, type TextRange, textRangeOf } from '../../protocol/keys/footprint.js'
-import type { WriteLimits } from '../../protocol/limits.js'
 import type { KeyExpiry } from '../../protocol/messages/pin-protocol.js'
 import { keyBytes, listOf } from '../calls/kv-arguments.js'
 import { keysOf, valuesOf } from '../calls/kv-conveniences.js'
 import { checkBounds, copyScanOptions, rangeOf, throwOnIteration } from '../calls/ranges.js'
-import type { KeyLike, KeyValue, ReadOptions, ScanOptions } from '../kv.js'
+import { Caches, type StoreContext } from '../context.js'
+import type { KeyLike, KeyValue, KV, ReadOptions, ScanOptions } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 import type { Snapshot, SnapshotOptions, SnapshotReadable } from '../snapshot.js'
 import {
@@ -31,22 +31,20 @@ import {
 
 const closeTimeoutMs = 1000
 
-export interface SnapshotContext {
-  /** The store, which must also be that of every view and lease that is used. */
-  readonly owner: object
-  readonly runtime: Runtime
-  readonly limits: WriteLimits
+/** The part of `StoreBackend` that snapshots use. */
+export interface SnapshotHost {
+  readonly context: StoreContext
   readonly snapshots: SnapshotBackend
 }
 
 /** Implements `Store.snapshot`. */
-export async function openSnapshot(context: SnapshotContext, rawOptions?: SnapshotOptions): Promise<OpenSnapshot> {
-  const { snapshots, limits } = context
+export async function openSnapshot(host: SnapshotHost, rawOptions?: SnapshotOptions): Promise<OpenSnapshot> {
+  const { snapshots, context } = host
   const { id, withCursor = false, signal, timeoutMs, ...bounds } = checkOptions(kvShapes.snapshot, rawOptions)
   checkTimeout('timeoutMs', timeoutMs ?? 0)
   const given = textRangeOf(rangeOf(bounds))
   const range = isEmptyRange(given) ? { gte: given.gte, lt: given.gte } : given
-  checkBounds(range, limits)
+  checkBounds(range, context.limits)
   if (id === undefined) return new OpenSnapshot(context, await snapshots.take(range, withCursor, { signal, timeoutMs }))
   const description = decodeSnapshotId(id)
   if (withCursor && description.cursor === null) throw badSnapshotId('that snapshot has no cursor')
@@ -59,24 +57,31 @@ export async function openSnapshot(context: SnapshotContext, rawOptions?: Snapsh
 }
 
 export class OpenSnapshot implements Snapshot {
-  readonly #context: SnapshotContext
+  readonly #context: StoreContext
+  readonly #ownContext: StoreContext
   readonly #source: SnapshotSource
   readonly #ranges: readonly TextRange[]
   #cancelRenewal!: Cancel
   #closing: Promise<void> | undefined
 
-  constructor(context: SnapshotContext, source: SnapshotSource) {
+  constructor(context: StoreContext, source: SnapshotSource) {
     this.#context = context
+    this.#ownContext = { ...context, caches: new Caches() }
     this.#source = source
     this.#ranges = rangesOf(source.description.range)
     this.#scheduleRenewal()
   }
 
+  /** For the views at this snapshot. It has its own caches, because what they read must not pass for current. */
+  get context(): StoreContext {
+    return this.#ownContext
+  }
+
   /** Throws InvalidArgumentError unless this is a snapshot of `store`. */
-  static check(snapshot: Snapshot, store: object): void {
+  static check(snapshot: Snapshot, store: KV): void {
     if (!(snapshot instanceof OpenSnapshot))
       throw new InvalidArgumentError(`Expected the result of \`await kv.snapshot()\`, got ${describe(snapshot)}`)
-    if (snapshot.#context.owner !== store)
+    if (snapshot.#context !== store.context)
       throw new InvalidArgumentError('The snapshot belongs to another store: use the same `kv` for both')
   }
 

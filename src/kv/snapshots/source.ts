@@ -44,15 +44,6 @@ export interface SnapshotBackend {
   open(description: SnapshotDescription): SnapshotSource
 }
 
-/** The name of a store's getter for its backend. */
-export const snapshotBackend = Symbol.for('quorate.snapshots')
-
-/** Throws InvalidArgumentError for another implementation of `KV`. */
-export function snapshotsOf(kv: object): SnapshotBackend {
-  if (snapshotBackend in kv) return kv[snapshotBackend] as SnapshotBackend
-  throw new InvalidArgumentError('This store has no snapshots: pass `snapshot: false`')
-}
-
 /** Returns what a snapshot of a range contains: the range itself, and the indexes of the views within it. */
 export function rangesOf(range: SnapshotRange): TextRange[] {
   if (range.parts !== undefined) return [...range.parts]

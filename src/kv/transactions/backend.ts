@@ -1,5 +1,6 @@
 /** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. */
 
+import type { Histogram } from '../../base/histogram.js'
 import {
   type Footprint,
   type KeyRead,
@@ -7,10 +8,9 @@ import {
   keepExpiry,
   type TextRange,
 } from '../../protocol/keys/footprint.js'
-import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
-import type { KeyValue, KV, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
-import type { SnapshotContext } from '../snapshots/open-snapshot.js'
+import type { KeyValue, ReadOptions, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
+import type { SnapshotHost } from '../snapshots/open-snapshot.js'
 
 /** Returns the signal and the remaining time of a call. Throws UnavailableError `TIMEOUT` if no time remains. */
 export type Remaining = () => WaitOptions
@@ -106,11 +106,17 @@ export interface CallOptions {
 
 export const notShared = new Error('The call cannot share a commit')
 
-export interface TransactionBackend extends SnapshotContext {
-  readonly owner: Pick<KV, 'ttlMs'>
-  readonly requestTimeoutMs: number
-  readonly awaitWithin?: AwaitWithin
-  /** Called for each attempt that has a conflict. */
-  onConflict?(): void
+/** What is counted of a store's transactions. */
+export interface TransactionMetrics {
+  readonly kinds: { readonly transaction: { readonly durations: Histogram; countError(error: unknown): void } }
+  /** The attempts that had a conflict. */
+  transactionConflicts: number
+}
+
+/** The part of `StoreBackend` that transactions use. */
+export interface TransactionBackend extends SnapshotHost {
+  readonly metrics: TransactionMetrics
+  /** Resolves to the time that a key has left, as `KV.ttlMs` does. */
+  ttlMs(key: Uint8Array, options: ReadOptions): Promise<number | undefined>
   begin(remaining: Remaining, options: CallOptions): Coordinator
 }

@@ -19,7 +19,7 @@ import { checkOptions } from '../../base/options/options.js'
 import { printableKey } from '../../base/printable.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Runtime } from '../../base/runtime.js'
-import { type CallLimit, workOf } from '../../base/store-work.js'
+import type { CallLimit } from '../../base/store-work.js'
 import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
@@ -32,7 +32,7 @@ import { keysOf } from '../calls/kv-conveniences.js'
 import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
 import { checkPermanent, namesExpiry } from '../calls/update-rules.js'
 import { fenceError } from '../calls/write-errors.js'
-import type { KeyLike, KeyValue, LifetimeOptions, ScanOptions, UpdateOptions, ValueLike } from '../kv.js'
+import type { KeyLike, KeyValue, KV, LifetimeOptions, ScanOptions, UpdateOptions, ValueLike } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
@@ -99,20 +99,20 @@ export class BufferedTransaction implements Transaction {
     this.#coordinator = coordinator
     this.#remaining = remaining
     this.#isReadOnly = isReadOnly
-    this.#limit = workOf(backend.owner).limits.transactions
+    this.#limit = backend.context.work.limits.transactions
   }
 
   /** Returns the attempt behind a transaction. Throws InvalidArgumentError unless it is a transaction of `store`. */
-  static of(transaction: Transaction, store: object): BufferedTransaction {
+  static of(transaction: Transaction, store: KV): BufferedTransaction {
     if (!(transaction instanceof BufferedTransaction))
       throw new InvalidArgumentError(`Expected the \`tx\` of \`kv.transaction()\`, got ${describe(transaction)}`)
-    if (transaction.#backend.owner !== store)
+    if (transaction.#backend.context !== store.context)
       throw new InvalidArgumentError('The transaction belongs to another store: use the same `kv` for both')
     return transaction
   }
 
   get limits(): WriteLimits {
-    return this.#backend.limits
+    return this.#backend.context.limits
   }
 
   get(key: KeyLike): Promise<KeyValue | undefined> {
@@ -363,7 +363,7 @@ export class BufferedTransaction implements Transaction {
         `A transaction can scan or count at most ${maxRanges} ranges`,
         'TOO_MANY_OPERATIONS',
       )
-    checkBounds({ gte, lt }, this.#backend.limits)
+    checkBounds({ gte, lt }, this.#backend.context.limits)
     const bytes = gte.length + (lt?.length ?? 0)
     const free = Math.min(bytes, this.#freeBoundBytes)
     this.#reserve(1, bytes - free)
@@ -376,7 +376,7 @@ export class BufferedTransaction implements Transaction {
   put(key: KeyLike, value: ValueLike, rawOptions?: LifetimeOptions): void {
     const options = checkOptions(kvShapes.transactionPut, rawOptions)
     const name = this.#nameToReplace(key)
-    this.#write({ name, value: valueBytes(value, this.#backend.limits), ...this.#expiryOf(options) })
+    this.#write({ name, value: valueBytes(value, this.#backend.context.limits), ...this.#expiryOf(options) })
   }
 
   /**
@@ -385,7 +385,7 @@ export class BufferedTransaction implements Transaction {
    */
   async replace(key: KeyLike, value: Uint8Array, options: UpdateOptions, isIndexed: boolean): Promise<void> {
     const name = this.#nameOf(key)
-    const write = { name, value: valueBytes(value, this.#backend.limits) }
+    const write = { name, value: valueBytes(value, this.#backend.context.limits) }
     const entry = await this.stored(name)
     if (entry === undefined || (namesExpiry(options) && !options.keepExpiry))
       return this.#write({ ...write, ...this.#expiryOf(options) })
@@ -400,7 +400,7 @@ export class BufferedTransaction implements Transaction {
     if (this.#permanent?.has(name)) return Number.POSITIVE_INFINITY
     // The store does not have a predicted entry yet. Asking for its revision makes the function run again, alone.
     void entry.revision
-    return this.#backend.owner.ttlMs(fromLatin1(name), this.#remaining())
+    return this.#backend.ttlMs(fromLatin1(name), this.#remaining())
   }
 
   delete(key: KeyLike): void {
@@ -474,7 +474,7 @@ export class BufferedTransaction implements Transaction {
 
   #expiryOf(options: LifetimeOptions): Pick<BufferedWrite, 'expiry' | 'lease'> {
     const expiry = expiryOf(options)
-    return { expiry, lease: options.lease && leasesOf([options], this.#backend.owner)[0] }
+    return { expiry, lease: options.lease && leasesOf([options], this.#backend.context)[0] }
   }
 
   #write(write: BufferedWrite): void {
@@ -488,7 +488,7 @@ export class BufferedTransaction implements Transaction {
 
   #nameOf(key: KeyLike): string {
     this.#checkOpen()
-    return keyName(key, this.#backend.limits)
+    return keyName(key, this.#backend.context.limits)
   }
 
   get #operations(): number {
@@ -498,7 +498,7 @@ export class BufferedTransaction implements Transaction {
   /** Throws if an addition to the footprint would exceed a limit. */
   #checkCapacity(operations: number, bytes: number): void {
     this.#checkOpen()
-    const { maxBatchOperations, maxBatchBytes } = this.#backend.limits
+    const { maxBatchOperations, maxBatchBytes } = this.#backend.context.limits
     if (this.#operations + operations > maxBatchOperations)
       throw new InvalidArgumentError(
         `The transaction has more than ${maxBatchOperations} reads, scans and writes: split it, or raise \`maxBatchOperations\``,
@@ -551,7 +551,7 @@ export class BufferedTransaction implements Transaction {
 
   /** Waits for the calls that the function has left behind, and then runs the deferred work. */
   async finish(acceptsSums: boolean): Promise<void> {
-    const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
+    const hasLeftReads = await this.#pending.settle(this.#backend.context.runtime)
     if (hasLeftReads && this.#writes.size > 0)
       throw new InvalidArgumentError(
         'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',

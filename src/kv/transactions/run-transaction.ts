@@ -13,17 +13,24 @@ import { inBackground } from '../../base/background.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { work } from '../../base/options/option-kinds.js'
+import { work as workKind } from '../../base/options/option-kinds.js'
 import { checkArgument, checkFinished, checkOptions } from '../../base/options/options.js'
 import { printableKey } from '../../base/printable.js'
-import { workOf } from '../../base/store-work.js'
 import { tracing } from '../../base/tracing.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
 import { fenceOf } from '../calls/kv-arguments.js'
 import { resultOf } from '../calls/kv-conveniences.js'
 import { kvShapes } from '../option-shapes.js'
 import type { TransactionFunction, TransactionOptions } from '../transaction.js'
-import type { AttemptFootprint, Committed, Conflict, Coordinator, Remaining, TransactionBackend } from './backend.js'
+import {
+  type AttemptFootprint,
+  type Committed,
+  type Conflict,
+  type Coordinator,
+  notShared,
+  type Remaining,
+  type TransactionBackend,
+} from './backend.js'
 import { BufferedTransaction } from './buffered-transaction.js'
 import { SnapshotReads } from './snapshot-reads.js'
 
@@ -46,6 +53,31 @@ const readSlackMs = 50
 /** The first snapshot has the groups that the function has read so far, and the second has all. */
 const maxSnapshots = 2
 
+/** Runs a transaction that the application knows of, so that the metrics show it and a shutdown waits for it. */
+export async function runCountedTransaction<Result>(
+  backend: TransactionBackend,
+  run: TransactionFunction<Result>,
+  options: TransactionOptions | undefined,
+  sharedKey?: string,
+): Promise<Result> {
+  const { runtime, closing, work } = backend.context
+  closing.throwIfAborted()
+  const counter = backend.metrics.kinds.transaction
+  const startedMs = runtime.nowMs()
+  let isRepeated = false
+  work.transactions++
+  try {
+    return await runTransaction(backend, run, options, sharedKey)
+  } catch (error) {
+    isRepeated = error === notShared
+    if (!isRepeated) counter.countError(error)
+    throw error
+  } finally {
+    work.transactions--
+    if (!isRepeated) counter.durations.record(runtime.nowMs() - startedMs)
+  }
+}
+
 export async function runTransaction<Result>(
   backend: TransactionBackend,
   run: TransactionFunction<Result>,
@@ -53,8 +85,8 @@ export async function runTransaction<Result>(
   sharedKey?: string,
 ): Promise<Result> {
   const options = checkOptions(kvShapes.runTransaction, rawOptions)
-  checkArgument('run', run, work)
-  const limit = workOf(backend.owner).limits.transactions
+  checkArgument('run', run, workKind)
+  const limit = backend.context.work.limits.transactions
   limit.add(1, 0)
   try {
     return await new TransactionCall(backend, run, options, sharedKey).settle()
@@ -84,7 +116,7 @@ class TransactionCall<Result> {
   constructor(
     backend: TransactionBackend,
     run: TransactionFunction<Result>,
-    { readOnly = false, signal, timeoutMs = backend.requestTimeoutMs, fence }: TransactionOptions,
+    { readOnly = false, signal, timeoutMs = backend.context.requestTimeoutMs, fence }: TransactionOptions,
     sharedKey: string | undefined,
   ) {
     if (!(timeoutMs >= 0))
@@ -92,9 +124,9 @@ class TransactionCall<Result> {
     this.#backend = backend
     this.#function = run
     this.#signal = signal
-    this.#deadlineMs = backend.runtime.nowMs() + timeoutMs
+    this.#deadlineMs = backend.context.runtime.nowMs() + timeoutMs
     // With a single shard, the fence may be any key.
-    this.#fence = fenceOf(fence, 0, 1, backend.limits)
+    this.#fence = fenceOf(fence, 0, 1, backend.context.limits)
     this.#isReadOnly = readOnly
     this.#isUpdate = sharedKey !== undefined
     this.#coordinator = backend.begin(this.#remaining, { timeoutMs, readOnly, sharedKey })
@@ -103,7 +135,7 @@ class TransactionCall<Result> {
   readonly #remaining: Remaining = () => {
     const signal = this.#signal
     if (signal?.aborted) throw signal.reason
-    const timeoutMs = this.#deadlineMs - this.#backend.runtime.nowMs()
+    const timeoutMs = this.#deadlineMs - this.#backend.context.runtime.nowMs()
     if (timeoutMs <= 0) throw new UnavailableError('The deadline passed before the transaction committed', 'TIMEOUT')
     return { signal, timeoutMs }
   }
@@ -143,18 +175,18 @@ class TransactionCall<Result> {
     const remaining = this.#remaining
     const withSlack = () => ({ signal: this.#signal, timeoutMs: remaining().timeoutMs! + readSlackMs })
     remaining()
-    const startMs = backend.runtime.nowMs()
+    const startMs = backend.context.runtime.nowMs()
     const attempt = new BufferedTransaction(backend, this.#pinned ?? this.#coordinator, remaining, this.#isReadOnly)
     this.#attempt?.releaseBytes()
     this.#attempt = attempt
     let outcome: Outcome<Result>
     try {
-      outcome = { result: await resultOf(backend, this.#runAttempt(attempt), withSlack) }
+      outcome = { result: await resultOf(backend.context, this.#runAttempt(attempt), withSlack) }
     } catch (error) {
       outcome = { error }
     }
     const footprint = attempt.end()
-    const endMs = backend.runtime.nowMs()
+    const endMs = backend.context.runtime.nowMs()
     // If the call has ended, the function's error says best what it was waiting for.
     if ('error' in outcome && isTimeout(outcome.error) && endMs >= this.#deadlineMs - timerSlackMs) throw outcome.error
     remaining()
@@ -193,12 +225,12 @@ class TransactionCall<Result> {
     tracing.tracer?.onConflict(attempt, name === undefined ? undefined : fromLatin1(name))
     this.#conflicts.count++
     this.#conflicts.name = name ?? this.#conflicts.name
-    if (!this.#isUpdate) this.#backend.onConflict?.()
+    if (!this.#isUpdate) this.#backend.metrics.transactionConflicts++
   }
 
   /** Protects the next run from another conflict: with a snapshot if the call may use one, and otherwise with a turn. */
   async #prepareRetry({ footprint, startMs, runMs }: Run<Result>, { mustRunAlone }: Conflict): Promise<void> {
-    const attemptMs = this.#backend.runtime.nowMs() - startMs
+    const attemptMs = this.#backend.context.runtime.nowMs() - startMs
     const isFirst = this.#snapshots === 0
     const wantsSnapshot = this.#isReadOnly && (isFirst ? footprint.ranges.length > 0 : this.#pinned !== null)
     this.#unpin()

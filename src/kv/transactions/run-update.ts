@@ -38,7 +38,7 @@ export async function runUpdate(
   sharedKey?: string,
 ): Promise<Entries> {
   const { signal, timeoutMs } = options
-  const fence = fenceOf(options.fence, 0, 1, backend.limits)
+  const fence = fenceOf(options.fence, 0, 1, backend.context.limits)
   const run = async (tx: Transaction): Promise<() => Entries> => {
     const attempt = tx as BufferedTransaction
     const current = await attempt.getMany(keys)

@@ -6,7 +6,7 @@
  */
 import { isTransient } from '../../base/retry.js'
 import type { KeyValue, ScanOptions } from '../kv.js'
-import { OpenSnapshot, type SnapshotContext } from '../snapshots/open-snapshot.js'
+import { OpenSnapshot, type SnapshotHost } from '../snapshots/open-snapshot.js'
 import { isSnapshotLost } from '../snapshots/source.js'
 import type { AttemptFootprint, AttemptReads, Conflict, KeyState, Remaining } from './backend.js'
 
@@ -26,13 +26,13 @@ export class SnapshotReads implements AttemptReads {
    * Resolves to null if there is no snapshot while the transaction still has time for another way. With a footprint, it
    * involves only the groups that those reads needed.
    */
-  static async take(context: SnapshotContext, like: AttemptFootprint | null, remaining: Remaining) {
+  static async take({ context, snapshots }: SnapshotHost, like: AttemptFootprint | null, remaining: Remaining) {
     const { signal, timeoutMs } = remaining()
     const positions = like && [...like.reads, ...like.ranges.flatMap(({ pages }) => pages)]
     const groups = positions ? new Set(positions.map(({ group }) => group)) : undefined
     const options = { signal, timeoutMs: Math.min(timeoutMs! / 2, maxWaitMs) }
     try {
-      const source = await context.snapshots.take({ gte: '', lt: null }, false, options, groups)
+      const source = await snapshots.take({ gte: '', lt: null }, false, options, groups)
       return new SnapshotReads(new OpenSnapshot(context, source), remaining)
     } catch (error) {
       if (isTransient(error, { idempotent: true })) return null

@@ -2,7 +2,8 @@
 
 import type { Runtime } from '../../base/runtime.js'
 import type { JobStorageOptions } from '../../base/urls.js'
-import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
+import type { KeyValue, ScanOptions } from '../../kv/kv.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { JobTiming } from './timing.js'
 
@@ -33,7 +34,7 @@ export interface Placement {
 
 /** The part of the context that keeps a job's record and its output lock in the store. */
 export interface StoreContext {
-  readonly kv: KV
+  readonly kv: ExtendedKV
   readonly nodeId: string
   readonly runtime: Runtime
 }

@@ -5,12 +5,13 @@
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { KV } from '../../kv/kv.js'
-import { decodeSnapshotId, snapshotsOf } from '../../kv/snapshots/source.js'
+import { decodeSnapshotId } from '../../kv/snapshots/source.js'
 import type { Placement } from '../api/runner-context.js'
 
 export interface StoreWithPlacement {
-  readonly kv: KV
+  readonly kv: ExtendedKV
   readonly placement?: Placement | undefined
   /** The id of a snapshot that is read in place of the store. */
   readonly snapshot?: string | undefined
@@ -21,7 +22,7 @@ export type Scanner = Pick<KV, 'scan'>
 /** Returns a scanner for one shard, or for the whole store if `shard` is undefined. */
 export function scannerOf({ kv, placement, snapshot }: StoreWithPlacement, shard: number | undefined): Scanner {
   if (snapshot !== undefined) {
-    const source = snapshotsOf(kv).open(decodeSnapshotId(snapshot))
+    const source = kv.backend.snapshots.open(decodeSnapshotId(snapshot))
     return { scan: (options = {}) => source.scan(options, shard) }
   }
   if (shard === undefined) return kv

@@ -19,7 +19,7 @@ import { commonLength, prefixEnd } from '../../base/bytes.js'
 import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { copyBytes } from '../../base/values/byte-builder.js'
-import type { KV } from '../../kv/kv.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
 import { isSnapshotLost } from '../../kv/snapshots/source.js'
 import { limits } from '../api/limits.js'
 import type { Placement } from '../api/runner-context.js'
@@ -55,7 +55,11 @@ export interface KeyPlanOptions extends PlanOptions {
   readonly earlier?: readonly RangeSplit[] | undefined
 }
 
-export async function planKeys(kv: KV, sources: readonly KeyRange[], options: KeyPlanOptions): Promise<InputPlan> {
+export async function planKeys(
+  kv: ExtendedKV,
+  sources: readonly KeyRange[],
+  options: KeyPlanOptions,
+): Promise<InputPlan> {
   const { runtime, signal, placement, snapshot } = options
   const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
   const wantedRanges = Math.min(initialRanges, rangesPerSlot * (options.slots ?? initialRanges))

@@ -10,7 +10,8 @@ import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import { retry } from '../../base/retry.js'
-import type { KeyLike, KV } from '../../kv/kv.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
+import type { KeyLike } from '../../kv/kv.js'
 import { sourceOf } from '../api/store-input.js'
 import { blockPrefix, findForeignKey, releaseGuardPrefix } from '../output/generations.js'
 import { type Committed, manifestKey, outputReplaced, readManifest } from '../output/manifest.js'
@@ -19,7 +20,11 @@ import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import type { InputPlan, RangeSplit } from './splits.js'
 
 /** Returns undefined if the prefix holds no job's output. */
-export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan | undefined> {
+export async function planOutput(
+  kv: ExtendedKV,
+  prefix: KeyLike,
+  options: KeyPlanOptions,
+): Promise<InputPlan | undefined> {
   const { runtime, signal } = options
   const withRetry = <T>(task: () => Promise<T>): Promise<T> => retry({ ...storeRetry, runtime, signal }, task)
   const current = await withRetry(() => committedAt(kv, prefix, signal))
@@ -54,7 +59,11 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   }
 }
 
-export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {
+export async function committedAt(
+  kv: ExtendedKV,
+  prefix: KeyLike,
+  signal: AbortSignal,
+): Promise<Committed | undefined> {
   try {
     const { manifest, version } = await readManifest(kv, prefix, signal)
     const { current, claim: lock } = manifest
@@ -80,7 +89,7 @@ export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal):
 const firstKeyOfOutput = new RegExp(`^(.*?)(?:(?:${releaseGuardPrefix})?data/[0-9a-f]{32}/|manifest$)`, 's')
 
 /** Finds an output whose prefix starts with `prefix`, such as `counts/` when the caller passed `counts`. */
-async function outputBelow(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<string | undefined> {
+async function outputBelow(kv: ExtendedKV, prefix: KeyLike, signal: AbortSignal): Promise<string | undefined> {
   const start = toBytes(prefix)
   if (start.length === 0) return undefined
   for await (const { key } of kv.scan({ prefix: start, limit: 1, signal })) {

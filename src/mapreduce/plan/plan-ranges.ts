@@ -5,13 +5,14 @@
  * 1. The splits are planned from the same snapshot that their tasks read.
  * 2. Only coordinators hold the snapshot. One that hands the job on does not release it, so its successor finds it.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import { retry } from '../../base/retry.js'
-import type { KV } from '../../kv/kv.js'
-import { decodeSnapshotId, encodeSnapshotId, renewalMs, snapshotsOf } from '../../kv/snapshots/source.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
+import { decodeSnapshotId, encodeSnapshotId, renewalMs } from '../../kv/snapshots/source.js'
 import type { JobInput, KeySource } from '../api/input.js'
 import { readsSnapshot, sourcesOf } from '../api/store-input.js'
 import { storeRetry } from '../util/store-retry.js'
@@ -21,7 +22,7 @@ import type { InputPlan } from './splits.js'
 
 const releaseTimeoutMs = 1000
 
-export async function planRanges(kv: KV, input: JobInput, options: KeyPlanOptions): Promise<InputPlan> {
+export async function planRanges(kv: ExtendedKV, input: JobInput, options: KeyPlanOptions): Promise<InputPlan> {
   const sources = sourcesOf(input).filter(canHoldKeys)
   const held = readsSnapshot(input) && sources.length > 0 ? await holdSnapshot(kv, sources, options) : undefined
   try {
@@ -36,7 +37,11 @@ export async function planRanges(kv: KV, input: JobInput, options: KeyPlanOption
 
 const canHoldKeys = ({ from, to }: KeySource): boolean => to === undefined || Buffer.compare(from, to) < 0
 
-async function refuseInternalFormat(kv: KV, sources: readonly KeySource[], options: KeyPlanOptions): Promise<void> {
+async function refuseInternalFormat(
+  kv: ExtendedKV,
+  sources: readonly KeySource[],
+  options: KeyPlanOptions,
+): Promise<void> {
   const { runtime, signal } = options
   for (const { prefix } of sources)
     if (await retry({ ...storeRetry, runtime, signal }, () => committedAt(kv, prefix, signal)))
@@ -47,9 +52,9 @@ async function refuseInternalFormat(kv: KV, sources: readonly KeySource[], optio
 }
 
 /** Takes a snapshot, or opens that of an earlier coordinator, and renews it until `close`. `snapshot` is its id. */
-async function holdSnapshot(kv: KV, sources: readonly KeySource[], options: KeyPlanOptions) {
+async function holdSnapshot(kv: ExtendedKV, sources: readonly KeySource[], options: KeyPlanOptions) {
   const { runtime, signal } = options
-  const snapshots = snapshotsOf(kv)
+  const snapshots = kv.backend.snapshots
   const held =
     options.snapshot === undefined
       ? await retry({ ...storeRetry, runtime, signal }, () => snapshots.take(spanOf(sources), false, { signal }))

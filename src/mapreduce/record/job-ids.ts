@@ -7,7 +7,6 @@
 import { createHash } from 'node:crypto'
 import { asBuffer } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { KV } from '../../kv/kv.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { jobRecordPrefix } from '../../protocol/keys/reserved-keys.js'
@@ -55,7 +54,7 @@ export function reserveRun({ kv, runtime, timing }: RunnerContext, spec: JobSpec
     tx.put(recordKey(jobId, 'options'), specMessage.encode(spec), { ttlMs: timing.coordinatorTimeoutMs })
     return { jobId, isNew: true }
   }
-  return (kv as ExtendedKV).transaction(reserve, { signal })
+  return kv.transaction(reserve, { signal })
 }
 
 /** Frees the id of a run that has not begun. A record that a coordinator has written has a longer TTL, and stays. */

@@ -13,7 +13,6 @@
 import { asBuffer, commonLength, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { Fence, KeyValue, KV } from '../../kv/kv.js'
-import { getStates } from '../../kv/partitions.js'
 import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
 import { GuardSet, type IndexGuard } from '../../protocol/keys/index-guards.js'
 import type { WriteLimits } from '../../protocol/limits.js'
@@ -254,7 +253,9 @@ export class ViewWriter {
       Math.max(weight, weightOf(pair)),
     )) {
       const keys = pairs.map(({ key }) => key)
-      const states = await this.#retry((signal) => getStates(this.#kv, keys, { signal }))
+      const states = await this.#retry((signal) =>
+        Promise.all(keys.map(async (key) => this.#kv.backend.read(key, { signal }))),
+      )
       weight = Math.max(weight / 8, ...states.map((state) => weightOf({ value: state?.value })))
       yield pairs.flatMap((pair, at) => {
         const state = states[at]

@@ -9,6 +9,9 @@
 
 export const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
 
+/** A reply has one byte for the length. */
+export const maxQueueLength = 255
+
 /** It is registered, because the locks may come from another copy of the package than the store. */
 const queueLength = Symbol.for('quorate.queueLength')
 

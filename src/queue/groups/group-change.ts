@@ -17,7 +17,6 @@
 import { asBuffer } from '../../base/bytes.js'
 import { OverloadedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import { workOf } from '../../base/store-work.js'
 import type { BatchOperation, KeyValue, PutOperation } from '../../kv/kv.js'
 import type { Access } from '../access.js'
 import { type Due, dueNow, timed } from '../due.js'
@@ -198,7 +197,7 @@ export class GroupChange {
   /** Resolves to whether the stored backlog is now known to be empty. */
   async #admitBacklog(): Promise<boolean> {
     const state = this.#state
-    const { maxBatchOperations = Number.POSITIVE_INFINITY } = workOf(this.#context.records.kv).batchLimits ?? {}
+    const { maxBatchOperations } = this.#context.records.kv.context.limits
     const free = Math.min(this.#places - state.admitted, maxMoves, Math.ceil(maxBatchOperations / 16))
     // Without a job that has a place, the state stays only if the backlog has one.
     const mayBeIdle = state.admitted === 0 && state.next === this.#end

@@ -9,7 +9,6 @@
 
 import { isUtf8 } from 'node:buffer'
 import { asBuffer, toLatin1 } from '../../base/bytes.js'
-import { runtimeOf } from '../../base/runtime.js'
 import { tagOfString } from '../../protocol/keys/sharding.js'
 import type { Store } from '../../view/store.js'
 import { timed } from '../due.js'
@@ -67,7 +66,7 @@ export class GroupImport {
 
   #open(name: string) {
     return this.#queues.getOrInsertComputed(name, () => {
-      const [records, runtime] = [new QueueRecords(this.#kv, name), runtimeOf(this.#kv)]
+      const [records, runtime] = [new QueueRecords(this.#kv, name), this.#kv.context.runtime]
       const context = { records, runtime, configuration: new StoredConfiguration(records, runtime) }
       const writer = new GroupWriter(context)
       return { records, writer, settings: new GroupSettings(context, writer) }

@@ -43,20 +43,19 @@ interface Batch {
 
 const maxBatchSteps = 256
 const maxBatchBytes = 256 * 1024
-/** For each store and group, the batch that further steps may join. An application may create a Queue for each call. */
-const openByStore = new WeakMap<object, Map<string, Batch>>()
 
 export class GroupWriter {
   readonly #context: GroupContext
   readonly #editor: JobEditor
   readonly #readAhead: ReadAhead
+  /** For each group, the batch that further steps may join. The queue objects of a store share it. */
   readonly #open: Map<string, Batch>
 
   constructor(context: GroupContext) {
     this.#context = context
     this.#readAhead = new ReadAhead(context.runtime)
     this.#editor = new JobEditor(context.records, context.runtime)
-    this.#open = openByStore.getOrInsertComputed(context.records.kv, () => new Map())
+    this.#open = context.records.kv.context.caches.of('open group batches', () => new Map())
   }
 
   async run<Result>(group: string, options: StepOptions, step: Step<Result>): Promise<Committed<Result>> {

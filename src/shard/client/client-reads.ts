@@ -1,10 +1,9 @@
 /** ClientReads turns a client's reads, scans and watch polls into operations for the groups that own their shards. */
 
 import { InvalidArgumentError } from '../../base/errors.js'
-import { checkOptions, noOptions } from '../../base/options/options.js'
-import { copyScanOptions, throwOnIteration } from '../../kv/calls/ranges.js'
+import { toKeyValue } from '../../kv/calls/copies.js'
+import { copyScanOptions } from '../../kv/calls/ranges.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../../kv/kv.js'
-import { kvShapes } from '../../kv/option-shapes.js'
 import type { Partition } from '../../kv/partitions.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
 import { shardOf, shardOfRange } from '../../protocol/keys/sharding.js'
@@ -12,14 +11,7 @@ import { Consistency, type KeyResult } from '../../protocol/messages/kv-protocol
 import type { WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
 import type { ClientContext } from './client-context.js'
 import type { OperationSender } from './operation-sender.js'
-import {
-  type QueryOptions,
-  ReadOperation,
-  ScanOperation,
-  TtlOperation,
-  toKeyValue,
-  WatchOperation,
-} from './operations.js'
+import { type QueryOptions, ReadOperation, ScanOperation, TtlOperation, WatchOperation } from './operations.js'
 import { countGroups, type ScanSource, scanGroups } from './scan.js'
 
 export class ClientReads {
@@ -62,17 +54,6 @@ export class ClientReads {
     const query = { group, consistency: Consistency.linearizable, onPosition: undefined }
     const noDeadline = { timeoutMs: Number.POSITIVE_INFINITY, signal }
     return this.#sender.send(new WatchOperation(query, request), noDeadline)
-  }
-
-  /** Invalid options are reported by the iteration, not by this call. */
-  entries(rawOptions: ScanOptions = noOptions, keysOnly?: true): AsyncIterable<KeyValue> {
-    let options: ScanOptions
-    try {
-      options = checkOptions(kvShapes.scan, rawOptions)
-    } catch (error) {
-      return throwOnIteration(error)
-    }
-    return scanGroups(copyScanOptions(options, keysOnly), this.scanSource(options))
   }
 
   partitions(key?: string): Partition[] | undefined {

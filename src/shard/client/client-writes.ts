@@ -5,130 +5,110 @@
  */
 
 import { fromLatin1 } from '../../base/bytes.js'
-import type { CallLimit } from '../../base/store-work.js'
-import { expiryOf, type ShardTransaction } from '../../kv/calls/kv-arguments.js'
-import { stepOptions, withCopiedFence } from '../../kv/calls/kv-conveniences.js'
-import type { LeaseHandle } from '../../kv/calls/lease-handle.js'
+import type { WriteOutcome } from '../../kv/backend.js'
+import { toKeyValue } from '../../kv/calls/copies.js'
+import { stepOptions, waitOf } from '../../kv/calls/kv-conveniences.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
-import type { CheckedTransaction, StoreArguments } from '../../kv/calls/store-arguments.js'
-import type { GuardBackend } from '../../kv/guard-backend.js'
-import type { FenceOptions, PutOptions, WaitOptions, WriteOptions } from '../../kv/kv.js'
+import type { CheckedTransaction, CheckedWrite } from '../../kv/calls/store-arguments.js'
+import type { StoreContext } from '../../kv/context.js'
+import type { TxnOperationResult, TxnResult, WaitOptions } from '../../kv/kv.js'
 import { CommandType, encodeGuardChange } from '../../protocol/entries/command.js'
-import type { WantedLifetime } from '../../protocol/entries/expiry.js'
-import { encodeTransaction } from '../../protocol/entries/transaction.js'
+import {
+  encodeTransaction,
+  readStepResults,
+  type Step,
+  StepKind,
+  type StepResult,
+} from '../../protocol/entries/transaction.js'
 import { textRangeOf } from '../../protocol/keys/footprint.js'
-import { shardOf, shardsOfRange } from '../../protocol/keys/sharding.js'
-import type { OperationSender, SenderOptions } from './operation-sender.js'
-import { commonShard, JoinedError, keysIn, WriteOperation, type WriteOutcome, type WriteSpec } from './operations.js'
+import type { IndexGuard } from '../../protocol/keys/index-guards.js'
+import { shardsOfRange } from '../../protocol/keys/sharding.js'
+import type { Router } from '../router.js'
+import type { OperationSender } from './operation-sender.js'
+import { commonShard, JoinedError, keysOfWrite, WriteOperation, type WriteSpec } from './operations.js'
 
 const noKey = new Uint8Array(0)
 
-export class ClientWrites {
-  readonly #options: SenderOptions
-  readonly #sender: OperationSender
-  readonly #arguments: StoreArguments
-  readonly #closed: AbortSignal
-  /** Counts the values that wait for the registration of a lease. */
-  readonly #waiting: CallLimit
+type LeasedWrite = WriteSpec & Pick<CheckedWrite, 'leases'>
 
-  constructor(
-    options: SenderOptions,
-    sender: OperationSender,
-    storeArguments: StoreArguments,
-    closed: AbortSignal,
-    waiting: CallLimit,
-  ) {
-    this.#options = options
+export class ClientWrites {
+  readonly #context: StoreContext
+  readonly #router: Router
+  readonly #sender: OperationSender
+
+  constructor(context: StoreContext, router: Router, sender: OperationSender) {
+    this.#context = context
+    this.#router = router
     this.#sender = sender
-    this.#arguments = storeArguments
-    this.#closed = closed
-    this.#waiting = waiting
   }
 
   write(spec: WriteSpec, options: WaitOptions): Promise<WriteOutcome> {
-    const group = this.#options.router.groupOf(spec.shard)
-    return this.#sender.send(new WriteOperation(group, spec), options)
+    return this.#sender.send(new WriteOperation(this.#router.groupOf(spec.shard), spec), options)
   }
 
   /** Each shard gets a command of its own, so that none is missed while it moves to another group. */
-  readonly changeGuard: GuardBackend = ({ prefix, revision }, isSet, wait) => {
+  changeGuard({ prefix, revision }: IndexGuard, isSet: boolean, wait: WaitOptions): Promise<unknown> {
     const key = fromLatin1(prefix)
     const value = encodeGuardChange(isSet, revision)
-    const shards = shardsOfRange(textRangeOf(rangeOf({ prefix: key })), this.#options.router.shards)
+    const shards = shardsOfRange(textRangeOf(rangeOf({ prefix: key })), this.#router.shards)
     return Promise.all(shards.map((shard) => this.write({ type: CommandType.guard, shard, key, value }, wait)))
   }
 
-  writeKey(
-    type: CommandType,
-    key: Uint8Array,
-    value: Uint8Array | null,
-    options: WriteOptions,
-    expiry?: WantedLifetime,
-  ): Promise<WriteOutcome> {
-    this.#arguments.checkConditions(options)
-    const { ifVersion, ifRevision } = options
-    const shard = shardOf(key, this.#options.router.shards)
-    const fence = this.#arguments.fence(options, shard)
-    return this.write({ type, shard, key, value, ifVersion, ifRevision, fence, lifetime: expiry }, options)
+  /** It is not `async`, which would cost each put another promise. With registered leases, it is queued in this tick. */
+  writeLeased(spec: LeasedWrite, options: WaitOptions): Promise<WriteOutcome> {
+    const { leases, shard } = spec
+    if (leases.length === 0 || leases.every((lease) => lease.isRegisteredIn(shard))) return this.write(spec, options)
+    const next = stepOptions(this.#context, waitOf(options))
+    return this.#context.work.limits.writes
+      .during(0, spec.value?.length ?? 0, () => this.#attach(spec, next))
+      .then((attached) => this.write({ ...spec, shard: attached }, next()))
   }
 
-  /** Writes a key that may have a TTL or a lease. It is not `async`, which would cost each put another promise. */
-  writeExpiring(type: CommandType, key: Uint8Array, value: Uint8Array, options: PutOptions): Promise<WriteOutcome> {
-    const expiry = expiryOf(options)
-    if (options.lease !== undefined) {
-      const leases = this.#arguments.leases(options)
-      const shard = shardOf(key, this.#options.router.shards)
-      if (!areLeasesRegistered(leases, shard))
-        return this.#waiting
-          .during(0, value.length, () => this.#attach(leases, [key], options))
-          .then((rest) => this.writeKey(type, key, value, rest, expiry))
+  async transact({ shard, transaction, fence, leases }: CheckedTransaction, options: WaitOptions): Promise<TxnResult> {
+    const spec = {
+      type: CommandType.transaction,
+      shard,
+      key: noKey,
+      value: encodeTransaction(transaction),
+      fence,
+      leases,
     }
-    return this.writeKey(type, key, value, options, expiry)
-  }
-
-  transact(checked: CheckedTransaction, options: FenceOptions): Promise<WriteOutcome> {
-    return areLeasesRegistered(checked.leases, checked.shard)
-      ? this.#sendTransaction(checked, options)
-      : this.#attachAndTransact(checked, options)
-  }
-
-  #sendTransaction({ shard, transaction }: ShardTransaction, options: FenceOptions): Promise<WriteOutcome> {
-    const fence = this.#arguments.fence(options, shard)
-    const value = encodeTransaction(transaction)
-    return this.write({ type: CommandType.transaction, shard, key: noKey, value, fence }, options)
-  }
-
-  async #attachAndTransact({ leases, transaction }: CheckedTransaction, options: FenceOptions): Promise<WriteOutcome> {
-    const keys = keysIn(transaction)
-    const bytes = transaction.branches.flat().reduce((sum, { value }) => sum + (value?.length ?? 0), 0)
-    const remaining = await this.#waiting.during(0, bytes, () => this.#attach(leases, keys, options))
-    // The node may have joined its cluster in the meantime, and learned another number of shards.
-    return this.#sendTransaction({ shard: commonShard(keys, this.#options.router.shards), transaction }, remaining)
+    const { revision, body } = await this.writeLeased(spec, options)
+    if (!transaction.wantsResults) return { succeeded: true, revision, results: [] }
+    const { succeeded, results } = readStepResults(body!, transaction)
+    const steps = transaction.branches[succeeded ? 0 : 1]
+    return {
+      succeeded,
+      revision,
+      results: results.map((result, at) => toOperationResult(steps[at]!, result, revision)),
+    }
   }
 
   /**
-   * Registers leases with the shard of these keys, so that the keys can be attached to them. Resolves to the options
-   * for the next step, whose timeout is the time that remains.
+   * Registers the leases of a write with its shard, and resolves to that shard. The node may join its cluster in the
+   * meantime, and learn another number of shards.
    */
-  async #attach<Options extends WaitOptions>(
-    leases: readonly LeaseHandle[],
-    keys: readonly Uint8Array[],
-    options: Options,
-  ): Promise<Options> {
-    const next = stepOptions(this.#options, withCopiedFence(options))
+  async #attach(spec: LeasedWrite, next: () => WaitOptions): Promise<number> {
+    const shard = commonShard(keysOfWrite(spec), this.#router.shards)
     try {
-      for (const lease of leases) await lease.attach(commonShard(keys, this.#options.router.shards), next())
+      for (const lease of spec.leases) await lease.attach(shard, next())
     } catch (error) {
-      if (error instanceof JoinedError) return this.#attach(leases, keys, next())
+      if (error instanceof JoinedError) return this.#attach(spec, next)
       // If the node was closed, report that: the lease's own error does not say why it could not be registered.
-      this.#closed.throwIfAborted()
+      this.#context.closing.throwIfAborted()
       throw error
     }
-    return next()
+    return shard
   }
 }
 
-/** Whether all leases are registered with the shard. The write is then queued in the same tick, like any other. */
-function areLeasesRegistered(leases: readonly LeaseHandle[], shard: number): boolean {
-  return leases.every((lease) => lease.isRegisteredIn(shard))
+function toOperationResult({ key }: Step, result: StepResult, revision: number): TxnOperationResult {
+  switch (result.kind) {
+    case StepKind.get:
+      return toKeyValue(key, result.found)
+    case StepKind.put:
+      return { version: result.version, revision }
+    default:
+      return { deleted: result.deleted, revision }
+  }
 }

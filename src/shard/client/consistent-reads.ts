@@ -9,6 +9,7 @@
  * 3. Writers cannot starve a call, because it reads from a snapshot after `maxRounds`.
  */
 import { toLatin1 } from '../../base/bytes.js'
+import { toKeyValue } from '../../kv/calls/copies.js'
 import { stepOptions } from '../../kv/calls/kv-conveniences.js'
 import type { KeyValue, ReadOptions, ReadPosition } from '../../kv/kv.js'
 import { isSnapshotLost, type SnapshotBackend } from '../../kv/snapshots/source.js'
@@ -18,7 +19,7 @@ import { Consistency, type ReadResult } from '../../protocol/messages/kv-protoco
 import { maxRangesPerPin } from '../../protocol/messages/pin-protocol.js'
 import { consistencyOf } from './client-reads.js'
 import { maxBytesPerRequest } from './operation-sender.js'
-import { ReadOperation, ShardsMovedError, toKeyValue } from './operations.js'
+import { ReadOperation, ShardsMovedError } from './operations.js'
 import type { PinContext } from './pins/pin-attempt.js'
 import { TransactionRequests } from './transactions/requests.js'
 

@@ -2,13 +2,13 @@
  * The operations of the KV client and their errors. An operation represents one pending call. It settles exactly once:
  * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
-import { copyOf } from '../../base/bytes.js'
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
+import type { WriteOutcome } from '../../kv/backend.js'
 import { crossShard } from '../../kv/calls/kv-arguments.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
-import type { KeyValue, ReadOptions, WaitOptions } from '../../kv/kv.js'
+import type { ReadOptions, WaitOptions } from '../../kv/kv.js'
 import {
   type Command,
   type CommandFence,
@@ -21,14 +21,7 @@ import { actionOf, StepAction } from '../../protocol/entries/commit-step.js'
 import { maxLeaseKeys, type WantedLifetime } from '../../protocol/entries/expiry.js'
 import { maxResultBytes, readTransaction, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
-import type {
-  Consistency,
-  KeyResult,
-  ReadKey,
-  ReadResult,
-  ScanPage,
-  ScanRequest,
-} from '../../protocol/messages/kv-protocol.js'
+import type { Consistency, KeyResult, ReadKey, ScanPage, ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import type { ReservationResponse } from '../../protocol/messages/transaction-protocol.js'
 import type { WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
 
@@ -51,15 +44,6 @@ export abstract class BaseOperation<Result> {
   detach: (() => void) | null = null
   /** The operation that has replaced this one under a new sequence number. */
   successor: Operation | null = null
-}
-
-export interface WriteOutcome {
-  readonly version: number
-  readonly revision: number
-  /** Whether a delete found no key. */
-  readonly absent: boolean
-  /** A view of the received frame. Read it immediately. */
-  readonly body: Uint8Array | undefined
 }
 
 /** The contents of a write, before it has a sequence number. */
@@ -318,9 +302,10 @@ export class ShardsMovedError extends Error {}
  */
 export class JoinedError extends Error {}
 
-export function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
-  // Copy the value, which is a view of a frame that contains many others.
-  return result && { key, value: copyOf(result.value), version: result.version, revision: result.revision }
+/** Returns the keys that must be in the shard of a write. */
+export function keysOfWrite({ type, key, value, fence }: WriteSpec): Uint8Array[] {
+  const keys = type === CommandType.transaction ? keysIn(readTransaction(value!)) : [key]
+  return fence === undefined ? keys : [...keys, fence.key]
 }
 
 /**
@@ -334,11 +319,9 @@ export function recomputeShard(operation: Operation, shards: number): void {
   else if (operation.kind === 'ttl') {
     const { key } = operation.request
     operation.request = { shard: shardOf(key, shards), key }
-  } else if (operation.kind === 'write' && operation.type !== CommandType.lease) {
-    const { type, key, value, fence } = operation
-    const keys = type === CommandType.transaction ? keysIn(readTransaction(value!)) : [key]
-    operation.shard = commonShard(fence === undefined ? keys : [...keys, fence.key], shards)
-  } else throw new JoinedError()
+  } else if (operation.kind === 'write' && operation.type !== CommandType.lease)
+    operation.shard = commonShard(keysOfWrite(operation), shards)
+  else throw new JoinedError()
 }
 
 /** Returns the keys of a transaction's conditions and operations. */

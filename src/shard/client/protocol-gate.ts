@@ -1,8 +1,9 @@
 /** Makes a call wait until the node has joined its cluster, and the cluster has the protocol version that it needs. */
+
+import type { AwaitWithin } from '../../base/await-within.js'
 import { RefusedError, UnavailableError } from '../../base/errors.js'
 import { firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { pause } from '../../base/waiting.js'
-import type { AwaitWithin } from '../../kv/calls/kv-conveniences.js'
 import type { Remaining } from '../../kv/transactions/backend.js'
 import type { ClientContext } from './client-context.js'
 import type { OperationSender } from './operation-sender.js'

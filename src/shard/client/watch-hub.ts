@@ -11,7 +11,6 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import { isOwnWatch } from '../../base/store-work.js'
 import { type KeyRange, RangeIndex } from '../../protocol/keys/range-index.js'
 import { shardOfRange } from '../../protocol/keys/sharding.js'
 import type { WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
@@ -130,7 +129,7 @@ export class WatchHub implements WatchGroupHost {
 
   /** Ends the application's watches. */
   endAll(): void {
-    this.#ended = [...this.#ended, ...this.#ranges.keys()].filter((watch) => !isOwnWatch(watch))
+    this.#ended = [...this.#ended, ...this.#ranges.keys()].filter(({ isOwn }) => !isOwn)
     for (const watch of this.#ended) watch.end()
   }
 

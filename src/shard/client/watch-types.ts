@@ -29,6 +29,8 @@ export interface WatchSubscriber {
   end(): void
   /** Whether the consumer has seen the end, or has left its loop. */
   readonly isConsumerDone: boolean
+  /** Set by `ownWatch`. */
+  readonly isOwn: boolean
 }
 
 /** The part of a watch request that a group poller supplies. The hub adds the range list. */

@@ -65,6 +65,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   readonly ready: Promise<void>
   takesBatches = false
   isConsumerDone = false
+  isOwn = false
   readonly #hub: WatchHub
   readonly #cluster: WatchCluster
   readonly #range: KeyRange

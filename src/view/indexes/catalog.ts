@@ -12,7 +12,7 @@ import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { KeyValue } from '../../kv/kv.js'
+import type { KeyValue, KV } from '../../kv/kv.js'
 
 /** What a declaration and a record must agree on. */
 export interface IndexKind {
@@ -138,22 +138,22 @@ export interface CachedCatalog {
  * The last catalog of each view that a store has read. The cache belongs to the store, because applications often
  * create a new view for each request.
  */
-const caches = new WeakMap<object, Map<string, CachedCatalog>>()
+const cacheOf = (kv: KV) => kv.context.caches.of('catalogs', () => new Map<string, CachedCatalog>())
 const maxCachedCatalogs = 10_000
 
-export const cachedCatalogOf = (store: object, root: string): CachedCatalog | undefined => caches.get(store)?.get(root)
+export const cachedCatalogOf = (kv: KV, root: string): CachedCatalog | undefined => cacheOf(kv).get(root)
 
 /** Parses and caches a catalog. If it has not changed, the result is the same object as before. */
 export function cacheCatalog(
-  store: object,
+  kv: KV,
   root: string,
   entry: Pick<KeyValue, 'key' | 'value'> | undefined,
 ): Catalog | undefined {
-  const before = cachedCatalogOf(store, root)
+  const before = cachedCatalogOf(kv, root)
   const text = entry && toLatin1(entry.value)
   if (before !== undefined && before.text === text) return before.catalog
   const catalog = parseCatalog(entry)
-  const cache = caches.getOrInsertComputed(store, () => new Map<string, CachedCatalog>())
+  const cache = cacheOf(kv)
   cache.delete(root)
   cache.set(root, { text, catalog })
   if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)

@@ -10,7 +10,7 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
-import { guardsOf } from '../../kv/guard-backend.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { KV, WaitOptions } from '../../kv/kv.js'
 import type { IndexGuard } from '../../protocol/keys/index-guards.js'
 import {
@@ -25,15 +25,12 @@ import {
 } from './catalog.js'
 import { progressKeyOf, rootOf, viewPrefixOf } from './index-layout.js'
 
-/** The work in progress for each store, which concurrent writes share. */
-const shared = new WeakMap<object, Map<string, Promise<unknown>>>()
-
 /**
  * Runs work that writes have to wait for, unless it is running already. If its outcome is unknown, those writes have
  * still had no effect, so they get an UnavailableError.
  */
-export function sharedStep<Result>(store: object, id: string, run: () => Promise<Result>): Promise<Result> {
-  const running = shared.getOrInsertComputed(store, () => new Map<string, Promise<unknown>>())
+export function sharedStep<Result>(kv: KV, id: string, run: () => Promise<Result>): Promise<Result> {
+  const running = kv.context.caches.of('shared steps', () => new Map<string, Promise<unknown>>())
   const start = () =>
     run()
       .finally(() => running.delete(id))
@@ -46,15 +43,15 @@ export function sharedStep<Result>(store: object, id: string, run: () => Promise
   return running.getOrInsertComputed(id, start) as Promise<Result>
 }
 
-/** Whether a view has an index whose guard may be missing, and the store can keep guards. */
-export const needsGuard = (store: object, { indexes }: Catalog): boolean =>
-  indexes.some((record) => isLive(record) && !record.isGuarded) && guardsOf(store) !== undefined
+/** Whether a view has an index whose guard may be missing. */
+export const needsGuard = ({ indexes }: Catalog): boolean =>
+  indexes.some((record) => isLive(record) && !record.isGuarded)
 
 /** Guards a view unless it has nothing to guard. */
-export async function guardView(kv: KV, root: string, wait: WaitOptions): Promise<void> {
+export async function guardView(kv: ExtendedKV, root: string, wait: WaitOptions): Promise<void> {
   await rewriteCatalog(kv, root, wait, async (catalog, revision) => {
-    if (!needsGuard(kv, catalog)) return catalog
-    await guardsOf(kv)!({ prefix: viewPrefixOf(root), revision }, true, wait)
+    if (!needsGuard(catalog)) return catalog
+    await kv.backend.changeGuard({ prefix: viewPrefixOf(root), revision }, true, wait)
     return withFields(catalog, catalog.indexes.filter(isLive), { isGuarded: true })
   })
 }
@@ -76,12 +73,11 @@ export const bypassFailure = 'a write that does not maintain it has changed the 
  * before this call, in case it has been deleted since.
  */
 export async function liftGuard(
-  kv: KV,
+  kv: ExtendedKV,
   root: string,
   wait: WaitOptions,
   guardRevision = 0,
 ): Promise<IndexRecord | undefined> {
-  if (guardsOf(kv) === undefined) return undefined
   let required: IndexRecord | undefined
   const revision = await rewriteCatalog(kv, root, wait, async (catalog) => {
     const live = catalog.indexes.filter(isLive)
@@ -90,12 +86,16 @@ export async function liftGuard(
     return withFields(withFailure(catalog, live, bypassFailure), catalog.indexes, { isGuarded: undefined })
   })
   if (required === undefined)
-    await guardsOf(kv)!({ prefix: viewPrefixOf(root), revision: Math.max(revision, guardRevision) }, false, wait)
+    await kv.backend.changeGuard(
+      { prefix: viewPrefixOf(root), revision: Math.max(revision, guardRevision) },
+      false,
+      wait,
+    )
   return required
 }
 
 /** Decides on a write that a guard has refused. Rejects with RefusedError `INDEX_MISMATCH` unless it may be repeated. */
-export function admitPlainWrite(kv: KV, { prefix, revision }: IndexGuard): Promise<void> {
+export function admitPlainWrite(kv: ExtendedKV, { prefix, revision }: IndexGuard): Promise<void> {
   const check = () =>
     sharedStep(kv, `${revision} ${prefix}`, async () => {
       const required = await liftGuard(kv, rootOf(prefix), {}, revision).catch((error: unknown) => {

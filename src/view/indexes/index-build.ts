@@ -16,7 +16,7 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import { pollUntil } from '../../base/retry.js'
-import { type Cancel, type Runtime, runtimeOf } from '../../base/runtime.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { KeyValue, WaitOptions } from '../../kv/kv.js'
 import { getEach } from '../../kv/partitions.js'
 import type { Transaction } from '../../kv/transaction.js'
@@ -92,7 +92,7 @@ class IndexBuild {
     this.#set = set
     this.#isRepair = isRepair
     this.#wait = wait
-    this.#runtime = runtimeOf(set.kv)
+    this.#runtime = set.kv.context.runtime
   }
 
   async run(): Promise<void> {
@@ -100,7 +100,7 @@ class IndexBuild {
     const catalog = await this.#changeCatalog((catalog) => this.#reportProgress(this.#register(catalog)))
     this.#reportLater()
     try {
-      if (needsGuard(kv, catalog)) await this.#unlessReadOnly(guardView(kv, root, this.#wait))
+      if (needsGuard(catalog)) await this.#unlessReadOnly(guardView(kv, root, this.#wait))
       if (this.#indexes.length > 0) await this.#build()
     } finally {
       this.#cancelReport!()

@@ -203,7 +203,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return (
       this.#attempt ?? {
         get: (key) => kv.get(key, read),
-        getMany: (keys) => getEach(kv, keys, read),
+        getMany: (keys) => (kv instanceof OpenSnapshot ? kv.getMany(keys, read) : getEach(kv, keys, read)),
         scan: (range) => kv.scan({ ...range, ...read }),
         hasStored: async (prefix) => (await kv.count({ prefix, limit: 1, ...read })) > 0,
       }

@@ -21,7 +21,7 @@ export function prepareFirstWrite(set: IndexSet): Promise<unknown> | undefined {
 /** Resolves to whether the catalog may have changed. Returns undefined if there is certainly nothing to do. */
 export function prepareIndexes(set: IndexSet, catalog: Catalog, mayBeEmpty: boolean): Promise<boolean> | undefined {
   const { kv, format, root } = set
-  if (needsGuard(kv, catalog)) return sharedStep(kv, root, () => guardView(kv, root, {}).then(() => true))
+  if (needsGuard(catalog)) return sharedStep(kv, root, () => guardView(kv, root, {}).then(() => true))
   if (!mayBeEmpty || set.unbuiltIn(catalog).length === 0) return undefined
   return sharedStep(kv, set.id, async () => {
     if ((await kv.count({ prefix: format.prefix, limit: 1 })) > 0) return false

@@ -10,9 +10,8 @@
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { checkOptions, noOptions } from '../../base/options/options.js'
-import { workOf } from '../../base/store-work.js'
 import { copy, copyBytes, leastBytesOf } from '../../kv/calls/copies.js'
-import { expiryOf, expirySourceOf, incrementBy, listOf } from '../../kv/calls/kv-arguments.js'
+import { expiryOf, expirySourceOf, incrementBy, leasesOf, listOf } from '../../kv/calls/kv-arguments.js'
 import {
   type Change,
   changeOfMany,
@@ -27,7 +26,7 @@ import { StoreArguments } from '../../kv/calls/store-arguments.js'
 import { checkDistinct } from '../../kv/calls/store-calls.js'
 import { checkTouchOptions } from '../../kv/calls/update-rules.js'
 import { conditionError } from '../../kv/calls/write-errors.js'
-import type { ClearOptions, ExtendedKV, ManyUpdater } from '../../kv/extended-kv.js'
+import type { ClearOptions, ExtendedKV } from '../../kv/extended-kv.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -36,6 +35,7 @@ import type {
   KeyLike,
   KeyValue,
   LifetimeOptions,
+  ManyUpdater,
   PutOperation,
   PutOptions,
   UpdateOptions,
@@ -89,7 +89,7 @@ export class IndexedWrites implements ViewWrites {
   constructor(set: IndexSet) {
     this.#kv = set.kv
     this.#set = set
-    this.#arguments = new StoreArguments(set.kv, noLimits, { shards: 1 })
+    this.#arguments = new StoreArguments(set.kv.context, { shards: 1 })
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
@@ -241,7 +241,7 @@ export class IndexedWrites implements ViewWrites {
 
   /** A call that is too large by itself is left for its transaction to refuse, with an error that says so. */
   #counted<Result>(heldBytes: number, call: () => Promise<Result>): Promise<Result> {
-    return workOf(this.#kv).limits.writes.during(1, Math.min(heldBytes, maxLimits.maxBatchBytes), call)
+    return this.#kv.context.work.limits.writes.during(1, Math.min(heldBytes, maxLimits.maxBatchBytes), call)
   }
 
   /** Runs a call that the store would send at once, and adds the revision to its result. */
@@ -267,7 +267,7 @@ export class IndexedWrites implements ViewWrites {
     const { ifVersion, ifRevision } = options
     this.#arguments.checkConditions(options)
     expiryOf(options)
-    this.#arguments.leases(options)
+    leasesOf([options], this.#kv.context)
     const fence = this.#arguments.fence(options, 0)
     const names = keys.map((key) => toLatin1(copyBytes(key, 'a key')))
     const next = WriteOrder.of(this.#kv).stepOptions(options)
@@ -309,14 +309,6 @@ export class IndexedWrites implements ViewWrites {
     const byTag = new Map(keys.map((key) => copyBytes(key, 'a key')).map((key) => [toLatin1(tagOf(key) ?? key), key]))
     if (byTag.size > 1) await this.#kv.txn({ if: [...byTag.values()].map((key) => ({ key, absent: true })) }, next())
   }
-}
-
-/** The attempt applies the store's limits. */
-const noLimits = {
-  maxKeyBytes: Number.POSITIVE_INFINITY,
-  maxValueBytes: Number.POSITIVE_INFINITY,
-  maxBatchOperations: Number.POSITIVE_INFINITY,
-  maxBatchBytes: Number.POSITIVE_INFINITY,
 }
 
 /** It reads the revision only for a condition, because that keeps the call from sharing a commit. */

@@ -10,10 +10,8 @@
 
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError } from '../../base/errors.js'
-import { runtimeOf } from '../../base/runtime.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
-import { guardsOf } from '../../kv/guard-backend.js'
 import type { FenceOptions, KeyValue, KV, ScanOptions, WaitOptions } from '../../kv/kv.js'
 import { rangesOf } from '../../kv/snapshots/source.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
@@ -110,8 +108,8 @@ export async function indexedViewsIn(kv: KV, range: ScanOptions, wait: WaitOptio
  * Makes the indexes of a view fail, so that its values can be written without their entries. The new `resetId` also
  * ends a build that has already passed some keys.
  */
-export async function resetIndexes(kv: KV, view: string, wait: WaitOptions): Promise<void> {
-  const resetId = asBuffer(runtimeOf(kv).randomBytes(16)).toString('hex')
+export async function resetIndexes(kv: ExtendedKV, view: string, wait: WaitOptions): Promise<void> {
+  const resetId = asBuffer(kv.context.runtime.randomBytes(16)).toString('hex')
   const fields = { state: 'dropping', failure: 'an import or a restore has written the view', resetId } as const
   const reset = (entry: KeyValue | undefined) => {
     const catalog = parseCatalog(entry) ?? emptyCatalog
@@ -122,9 +120,11 @@ export async function resetIndexes(kv: KV, view: string, wait: WaitOptions): Pro
 }
 
 /** Guards every view that has a catalog, and changes no key. A guard that is not needed is lifted when a put meets it. */
-export async function guardStoredViews(kv: KV, wait: WaitOptions): Promise<void> {
+export async function guardStoredViews(kv: ExtendedKV, wait: WaitOptions): Promise<void> {
   const guard = ({ root, entry }: { readonly root: string; readonly entry: KeyValue | undefined }) =>
-    entry && isCatalogName(root) && guardsOf(kv)!({ prefix: viewPrefixOf(root), revision: entry.revision }, true, wait)
+    entry &&
+    isCatalogName(root) &&
+    kv.backend.changeGuard({ prefix: viewPrefixOf(root), revision: entry.revision }, true, wait)
   await forEachChunk(chunksOf(listCatalogs(kv, { prefix: '' }, wait), viewsPerChunk), (views) =>
     Promise.all(views.map(guard)),
   )

@@ -11,8 +11,8 @@
 import { inBackground, notify } from '../../base/background.js'
 import { ClosedError, CompactedError } from '../../base/errors.js'
 import { backoff, isTransient, jitter } from '../../base/retry.js'
-import { type Cancel, queueMicrotask, runtimeOf } from '../../base/runtime.js'
-import { closingSignals, type LinkedSignal, linkSignals, sharedController, whenAborted } from '../../base/signals.js'
+import { type Cancel, queueMicrotask } from '../../base/runtime.js'
+import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../../base/signals.js'
 import { ownWatch } from '../../base/store-work.js'
 import { pause } from '../../base/waiting.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
@@ -53,9 +53,9 @@ export class MirrorFeed<Value, Key> {
     const { kv, maxStaleMs } = options
     this.#options = options
     this.entries = new MirrorEntries(options)
-    this.freshness = new Freshness(runtimeOf(kv), maxStaleMs, this.#callListeners)
+    this.freshness = new Freshness(kv.context.runtime, maxStaleMs, this.#callListeners)
     this.#stopRefreshing = refreshEvery(kv, Math.min(maxStaleMs / 3, maxRefreshMs), this.freshness.renew)
-    const closing = closingSignals.get(kv)
+    const closing = kv.context.closing
     this.#leaveStore = closing && whenAborted(closing, () => this.end(closing.reason))
   }
 
@@ -70,7 +70,7 @@ export class MirrorFeed<Value, Key> {
   }
 
   async #keepFollowing(first: Following): Promise<void> {
-    const runtime = runtimeOf(this.#options.kv)
+    const runtime = this.#options.kv.context.runtime
     const reloads = new Reloads(runtime, 'mirror', this.#options.format.prefix)
     let failures = 0
     for (let following: Following | null = first; !this.signal.aborted; following = null) {
@@ -93,7 +93,7 @@ export class MirrorFeed<Value, Key> {
   }
 
   async #rest(delayMs: number, loadMs: number): Promise<void> {
-    const runtime = runtimeOf(this.#options.kv)
+    const runtime = this.#options.kv.context.runtime
     this.#hurry = linkSignals([this.signal])
     await Promise.allSettled([
       pause(runtime, delayMs, this.#hurry.signal),
@@ -111,7 +111,7 @@ export class MirrorFeed<Value, Key> {
   async #load(timeoutMs: number | undefined): Promise<Following> {
     const { kv, range } = this.#options
     const { signal, entries } = this
-    const since = momentOf(runtimeOf(kv))
+    const since = momentOf(kv.context.runtime)
     const snapshot = await kv.snapshot({ ...range, withCursor: true, signal, timeoutMs })
     const loaded = new MirrorEntries(this.#options)
     let watch: DecodingWatch | undefined

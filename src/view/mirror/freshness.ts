@@ -7,12 +7,13 @@
  * 2. The age is the larger of two clocks' readings, because the monotonic one stops while a machine is suspended.
  * 3. A caller is resolved only by a sync that began after its call, and leaves nothing behind when it gives up.
  */
+
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
 import { isTransient } from '../../base/retry.js'
-import { type Cancel, type Runtime, runtimeOf } from '../../base/runtime.js'
-import type { DecodingWatch } from '../../kv/kv.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { DecodingWatch, KV } from '../../kv/kv.js'
 
 export interface Moment {
   readonly monotonicMs: number
@@ -106,23 +107,17 @@ interface Refresher {
   readonly intervals: Map<() => void, number>
 }
 
-const refreshers = new WeakMap<object, Refresher>()
-
 /** Calls `refresh` at least once per interval, until the returned function is called. */
-export function refreshEvery(store: object, intervalMs: number, refresh: () => void): Cancel {
-  const { loop, intervals } = refreshers.getOrInsertComputed(store, () => createRefresher(store))
+export function refreshEvery(kv: KV, intervalMs: number, refresh: () => void): Cancel {
+  const { loop, intervals } = kv.context.caches.of('mirror refresher', () => createRefresher(kv))
   intervals.set(refresh, intervalMs)
   loop.wakeWithin(intervalMs)
-  return () => {
-    if (!intervals.delete(refresh) || intervals.size > 0) return
-    loop.close()
-    refreshers.delete(store)
-  }
+  return () => void intervals.delete(refresh)
 }
 
-function createRefresher(store: object): Refresher {
+function createRefresher(kv: KV): Refresher {
   const intervals = new Map<() => void, number>()
-  const loop: ControlLoop = new ControlLoop(runtimeOf(store), () => {
+  const loop: ControlLoop = new ControlLoop(kv.context.runtime, () => {
     for (const [refresh, intervalMs] of intervals) {
       loop.wakeWithin(intervalMs)
       refresh()

@@ -6,14 +6,12 @@
  */
 
 import { inspect } from 'node:util'
+import { type AwaitWithin, createAwaitWithin } from '../../base/await-within.js'
 import { detached } from '../../base/detached.js'
 import { InvalidArgumentError, messageOf, UnavailableError } from '../../base/errors.js'
 import { callback, waitShape } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkTimeout } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
-import { runtimeOf } from '../../base/runtime.js'
-import { workOf } from '../../base/store-work.js'
-import { type AwaitWithin, createAwaitWithin } from '../../kv/calls/kv-conveniences.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { StoreBounds, ViewFormat } from '../format.js'
@@ -45,7 +43,7 @@ export async function openMirror<Value, Key>(
   const mirror = new ViewMirror(feed, settings)
   // A long load leaves the copy too old to be read.
   const opening = detached(() => feed.start(timeoutMs).then(() => mirror.sync({ timeoutMs })))
-  const awaitWithin = createAwaitWithin(runtimeOf(kv), Number.POSITIVE_INFINITY, feed.signal)
+  const awaitWithin = createAwaitWithin(kv.context.runtime, Number.POSITIVE_INFINITY, feed.signal)
   try {
     await awaitWithin(opening, () => options, 'the mirror was loaded')
   } catch (error) {
@@ -138,8 +136,8 @@ class ViewMirror<Value, Key> extends MirrorReads<Value, Key> implements Mirror<V
   constructor(feed: MirrorFeed<Value, Key>, options: FeedOptions<Value, Key>) {
     super(feed, options)
     this.#feed = feed
-    const { requestTimeoutMs } = workOf(options.kv)
-    this.#awaitWithin = createAwaitWithin(runtimeOf(options.kv), requestTimeoutMs, feed.signal)
+    const { requestTimeoutMs } = options.kv.context
+    this.#awaitWithin = createAwaitWithin(options.kv.context.runtime, requestTimeoutMs, feed.signal)
   }
 
   get ageMs(): number {

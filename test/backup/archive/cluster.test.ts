@@ -170,7 +170,7 @@ describe('the archive of a cluster', () => {
       'writeMeta',
       (original) =>
         async function (...args) {
-          await until(() => isThawed || (this as unknown) !== cluster.nodes.get(frozen)?.kv)
+          await until(() => isThawed || this.kv !== cluster.nodes.get(frozen)?.kv)
           return original.apply(this, args)
         },
     )

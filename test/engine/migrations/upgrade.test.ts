@@ -3,6 +3,7 @@
  * LevelDB's `get` would return are removed, and the migrated state serves every kind of read. Crashes and full disks
  * are in upgrade-faults.test.ts.
  */
+
 import { createWriteStream, readdirSync, readFileSync } from 'node:fs'
 import { rename, symlink, unlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -26,6 +27,7 @@ import {
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import type { KvClient } from '../../../src/shard/client/kv-client.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
+import type { Store } from '../../../src/view/store.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { buryLatest, withLevel } from '../../support/legacy-records.js'
@@ -76,7 +78,7 @@ const kindOf = (name: ReleaseFixture) => (name.startsWith('local') ? 'local' : '
 async function checkShardScans(kv: KV, { entries, endingKeys }: FixtureContent): Promise<void> {
   const keys = [...entries.map(({ key }) => key), ...endingKeys].sort()
   for (let shard = 0; shard < shards; shard++) {
-    const found = await keysOf((kv as KvClient).scanShard(shard, { pageEntries: 3 }))
+    const found = await keysOf(((kv as Store).backend as KvClient).scanShard(shard, { pageEntries: 3 }))
     expect(found.filter((key) => !isLockKey(key))).to.deep.equal(
       keys.filter((key) => shardOf(Buffer.from(key), shards) === shard),
     )

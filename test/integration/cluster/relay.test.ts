@@ -69,7 +69,7 @@ async function allowedCalls({ kv }: Node, prefix: string, admin: Node): Promise<
 
 /** Sends an archiver's request, which no public method of a client does. */
 const holdHistory = ({ kv }: Node) =>
-  new StoreSource((kv as KvClient).requestContext, new AbortController().signal).hold(1, null)
+  new StoreSource((kv.backend as KvClient).requestContext, new AbortController().signal).hold(1, null)
 
 /** Runs a test in which `a` holds all data, and `b` can relay. */
 function withMembers(test: (cluster: ProxiedCluster, a: Node, b: Node) => Promise<void>): Promise<void> {

@@ -2,7 +2,6 @@
 import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
 import type { Node, Store } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { CommandType, writeBatchHeader, writeCommand } from '../../../src/protocol/entries/command.js'
 import { encodeStep, type Step, StepAction } from '../../../src/protocol/entries/commit-step.js'
 import type { Footprint } from '../../../src/protocol/keys/footprint.js'
@@ -82,7 +81,7 @@ describe('the transactions of a restricted client', () => {
   it('can neither bypass the index of a wider view, nor lift its guard', async () => {
     const wider = kv.view('ten').withIndex('none', () => undefined)
     await wider.buildIndexes()
-    const lift = guardsOf(tenant)!({ prefix: 'ten', revision: Number.MAX_SAFE_INTEGER }, false, {})
+    const lift = tenant.backend.changeGuard({ prefix: 'ten', revision: Number.MAX_SAFE_INTEGER }, false, {})
     expect(await failureOf(lift)).to.include({ code: 'NOT_ALLOWED' })
     expect(await failureOf(tenant.put('tenant/plain', '1'))).to.include({ code: 'INDEX_MISMATCH' })
     await wider.dropIndex('none')

@@ -3,7 +3,6 @@ import { createReadStream, createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type LocalStore, openLocal, type Store } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { openMemory } from '../../../src/testing/index.js'
 import { listIndexes } from '../../../src/view/indexes/stored-indexes.js'
 import { withSimulatedCluster } from '../../cluster/check/support.js'
@@ -123,7 +122,7 @@ describe('a built index', () => {
     await numbers.dropIndex('value')
     const { revision } = (await kv.get(catalogKeyOf(prefix)))!
     await numbers.buildIndexes()
-    await guardsOf(kv)!({ prefix: Buffer.from(prefix).toString('latin1'), revision }, false, {})
+    await kv.backend.changeGuard({ prefix: Buffer.from(prefix).toString('latin1'), revision }, false, {})
     expect(await plainOutcomes(kv, prefix)).to.deep.equal(['INDEX_MISMATCH'])
   })
 })

@@ -1,9 +1,11 @@
 /** Tests the calls of a mirror on a real cluster, a local store and the store in memory. Faults are in test/watch. */
+
 import { inspect } from 'node:util'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { RefusedError, type Store } from '../../../src/index.js'
-import { ModelKV, openMemory } from '../../../src/testing/index.js'
+import { openMemory } from '../../../src/testing/index.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { until } from '../../support/conditions.js'
 import { withWarnings } from '../../support/warnings.js'
 import { outcomeOf, useStores } from './support.js'
@@ -133,7 +135,7 @@ describe('a mirror', () => {
     const view = store.kv.view('v/', 'text')
     await using mirror = await view.mirror({ maxBytes: 500 })
     const seams = new Seams()
-    seams.replace(ModelKV, 'snapshot', () => () => Promise.reject(new RefusedError('NOT_ALLOWED', 'No permission')))
+    seams.replace(KvStore, 'snapshot', () => () => Promise.reject(new RefusedError('NOT_ALLOWED', 'No permission')))
     await view.put('a', 'x'.repeat(500))
     await store.advance(600_000).finally(() => seams.remove())
     expect(await codeOf(() => mirror.size)).to.equal('NOT_ALLOWED')

@@ -3,7 +3,6 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { openLocal, type Store } from '../../../src/index.js'
-import { guardsOf } from '../../../src/kv/guard-backend.js'
 import { TestCluster } from '../../support/cluster.js'
 import { collect } from '../transactions/support.js'
 
@@ -50,7 +49,7 @@ export function storedEntries(kv: Store, prefix: string): Promise<Uint8Array[]> 
 /** Makes plain writes to an indexed view, as the releases before 0.5.0 could. */
 export async function bypassing(kv: Store, prefix: string, write: () => Promise<unknown>): Promise<void> {
   const guard = { prefix: Buffer.from(prefix).toString('latin1'), revision: 0 }
-  await guardsOf(kv)!({ ...guard, revision: Number.MAX_SAFE_INTEGER }, false, {})
+  await kv.backend.changeGuard({ ...guard, revision: Number.MAX_SAFE_INTEGER }, false, {})
   await write()
-  await guardsOf(kv)!(guard, true, {})
+  await kv.backend.changeGuard(guard, true, {})
 }

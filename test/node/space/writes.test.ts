@@ -1,6 +1,5 @@
 /** Tests which calls a full cluster refuses, which go on, and that a refusal never has an effect. */
 import { expect } from 'chai'
-import { workOf } from '../../../src/base/store-work.js'
 import { NoSpaceError } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { failureOf } from '../../support/conditions.js'
@@ -137,7 +136,7 @@ describe('a cluster whose disks are full', () => {
     SpaceCluster.run(async (cluster) => {
       const { kv, runtime } = cluster
       // A claim contains the name of its worker, whose host name may be long.
-      workOf(kv).processName = 'host.'.repeat(50)
+      kv.context.work.processName = 'host.'.repeat(50)
       const queue = new Queue<string>(kv, 'jobs', { runtime, maxAttempts: 2, leaseMs: 3000 })
       await times(20, (at) =>
         queue.add(at < 5 ? large : 'small', at % 2 ? { priority: 1, delayMs: 5000, keepResultMs: 600_000 } : {}),

@@ -26,8 +26,8 @@ const key2 = keyIn(2)
 describe('KvClient', () => {
   it('batches the calls of a tick into one request per group and kind, and settles each with its own result', async () => {
     const fixture = new ClientFixture()
-    const puts = [key1, keyIn(1, 1), key2].map((key) => trackPromise(fixture.client.put(key, 'v')))
-    const get = trackPromise(fixture.client.get(key1))
+    const puts = [key1, keyIn(1, 1), key2].map((key) => trackPromise(fixture.client.kv.put(key, 'v')))
+    const get = trackPromise(fixture.client.kv.get(key1))
     const requests = await fixture.requests()
     expect(
       requests.map(({ group, kind, batch, keys }) => [group, kind, batch?.commands.length ?? keys.length]),
@@ -52,12 +52,12 @@ describe('KvClient', () => {
   it('sends a large batch of reads before the tick ends, but not a small one or a batch of writes', async () => {
     const fixture = new ClientFixture()
     const asked = () => fixture.messenger.sent.length
-    for (let count = 0; count < 31; count++) trackPromise(fixture.client.get(key1))
+    for (let count = 0; count < 31; count++) trackPromise(fixture.client.kv.get(key1))
     expect(asked(), 'of a few reads').to.equal(0)
-    for (let count = 0; count < 32; count++) trackPromise(fixture.client.get(key1))
+    for (let count = 0; count < 32; count++) trackPromise(fixture.client.kv.get(key1))
     expect(asked(), 'of many reads').to.equal(1)
     expect((await fixture.requests()).map(({ keys }) => keys.length)).to.deep.equal([32, 31])
-    for (let count = 0; count < 100; count++) trackPromise(fixture.client.put(key1, 'v'))
+    for (let count = 0; count < 100; count++) trackPromise(fixture.client.kv.put(key1, 'v'))
     expect(asked(), 'of writes').to.equal(2)
     expect((await fixture.requests()).map(({ batch }) => batch?.commands.length)).to.deep.equal([100])
     fixture.client.close()
@@ -69,24 +69,24 @@ describe('KvClient', () => {
     const fixture = new ClientFixture({ local: { nodeId: 'd', service: service as unknown as KvService } })
     const seen = async () =>
       (await fixture.requests()).map(({ kind, consistency, assent }) => [kind, consistency, assent])
-    void trackPromise(fixture.client.get(key1))
+    void trackPromise(fixture.client.kv.get(key1))
     assent.term = 5
     expect(await seen()).to.deep.equal([[RequestKind.read, Consistency.linearizable, { from: 'd#7', term: 5 }]])
-    void trackPromise(fixture.client.get(key1, { consistency: 'lease' }))
+    void trackPromise(fixture.client.kv.get(key1, { consistency: 'lease' }))
     expect(await seen()).to.deep.equal([[RequestKind.read, Consistency.lease, { from: 'd#7', term: 5 }]])
-    void trackPromise(fixture.client.get(key2))
-    void trackPromise(fixture.client.get(key1, { consistency: 'stale' }))
-    void trackPromise(fixture.client.put(key1, 'v'))
+    void trackPromise(fixture.client.kv.get(key2))
+    void trackPromise(fixture.client.kv.get(key1, { consistency: 'stale' }))
+    void trackPromise(fixture.client.kv.put(key1, 'v'))
     expect((await seen()).map(([, , said]) => said)).to.deep.equal([undefined, undefined, undefined])
     fixture.client.close()
   })
 
   it('K3, hazard E1.23: ignores a reply to an earlier instance of this node at the same address', async () => {
     const first = new ClientFixture({ seed: 1 })
-    trackPromise(first.client.put(key1, 'old'))
+    trackPromise(first.client.kv.put(key1, 'old'))
     const old = await first.request()
     const second = new ClientFixture({ seed: 2 })
-    const put = trackPromise(second.client.put(key1, 'new'))
+    const put = trackPromise(second.client.kv.put(key1, 'new'))
     const own = await second.request()
     second.acknowledge({ ...old, node: own.node })
     await second.runtime.advance(0)
@@ -98,7 +98,7 @@ describe('KvClient', () => {
 
   it('requests the remaining keys after a partial reply', async () => {
     const fixture = new ClientFixture()
-    const reads = trackPromise(fixture.client.getMany([key1, keyIn(1, 1), keyIn(1, 2)]))
+    const reads = trackPromise(fixture.client.kv.getMany([key1, keyIn(1, 1), keyIn(1, 2)]))
     const value = (text: string) => ({ version: 1, revision: 1, value: Buffer.from(text) })
     fixture.replyReads(await fixture.request(), [value('one')])
     const rest = await fixture.request()
@@ -115,7 +115,7 @@ describe('KvClient', () => {
 
   it("K3: keeps a write's request id across refusals, leader changes and timeouts, and holds the low-water mark", async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     let request = await fixture.request()
     const { sequence } = request.batch!.commands[0]!
     const asked = new Set([request.node])
@@ -134,7 +134,7 @@ describe('KvClient', () => {
     }
     // The request gets no reply.
     request = await fixture.request()
-    const other = trackPromise(fixture.client.put(keyIn(1, 1), 'w'))
+    const other = trackPromise(fixture.client.kv.put(keyIn(1, 1), 'w'))
     const next = await fixture.request()
     expect(next.batch!.lowWater).to.equal(sequence)
     expect(next.batch!.commands[0]!.sequence).to.equal(sequence + 1)
@@ -143,7 +143,7 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect([put.state, other.state]).to.deep.equal(['resolved', 'resolved'])
     expect(asked.size).to.be.greaterThan(1)
-    trackPromise(fixture.client.put(key1, 'x'))
+    trackPromise(fixture.client.kv.put(key1, 'x'))
     expect((await fixture.request()).batch!.lowWater).to.equal(sequence + 2)
     fixture.client.close()
   })
@@ -152,7 +152,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
     const txn = trackPromise(
-      fixture.client.txn({
+      fixture.client.kv.txn({
         if: [{ key: key1, absent: true }],
         then: [{ put: key1, value: 'v' }],
         else: [{ get: key1 }],
@@ -177,7 +177,7 @@ describe('KvClient', () => {
     fixture.replyWrites(third, [{ status: CommandStatus.ok, version: 0, revision: 7, body: Buffer.from([1, 2]) }])
     await fixture.runtime.advance(0)
     expect(txn.value).to.deep.equal({ succeeded: true, revision: 7, results: [{ version: 2, revision: 7 }] })
-    trackPromise(fixture.client.put(key1, 'x'))
+    trackPromise(fixture.client.kv.put(key1, 'x'))
     expect((await fixture.request()).batch!.lowWater).to.equal(sequence! + 2)
     fixture.client.close()
   })
@@ -186,7 +186,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
     const begin = async (options: WaitOptions = {}) => {
-      const txn = trackPromise(fixture.client.batch([{ put: key1, value: 'v' }], options))
+      const txn = trackPromise(fixture.client.kv.batch([{ put: key1, value: 'v' }], options))
       fixture.replyWrites(await fixture.request(), [again])
       await fixture.runtime.advance(0)
       expect(await fixture.requests()).to.have.length(1)
@@ -208,7 +208,7 @@ describe('KvClient', () => {
 
   it('resends the remaining writes under the same request ids after a partial reply', async () => {
     const fixture = new ClientFixture()
-    const writes = [0, 1, 2].map((number) => trackPromise(fixture.client.increment(keyIn(1, number))))
+    const writes = [0, 1, 2].map((number) => trackPromise(fixture.client.kv.increment(keyIn(1, number))))
     const all = await fixture.request()
     const answer = (value: string) => ({ status: CommandStatus.ok, version: 1, revision: 1, body: Buffer.from(value) })
     fixture.replyWrites(all, [answer('1')])
@@ -224,7 +224,7 @@ describe('KvClient', () => {
 
   it('resends each write once if a partial reply contains the status `again`', async () => {
     const fixture = new ClientFixture()
-    const writes = [0, 1].map((number) => trackPromise(fixture.client.put(keyIn(1, number), 'v')))
+    const writes = [0, 1].map((number) => trackPromise(fixture.client.kv.put(keyIn(1, number), 'v')))
     const all = await fixture.request()
     const [first, second] = all.batch!.commands.map(({ sequence }) => sequence)
     fixture.replyWrites(all, [{ status: CommandStatus.again, version: 0, revision: 0 }])
@@ -248,7 +248,7 @@ describe('KvClient', () => {
       [CommandStatus.stale, OutcomeUnknownError, 'OUTCOME_UNKNOWN'],
     ] as const
     for (const [status, errorClass, code] of cases) {
-      const write = trackPromise(fixture.client.increment(key1))
+      const write = trackPromise(fixture.client.kv.increment(key1))
       fixture.replyWrites(await fixture.request(), [{ status, version: 4, revision: 5 }])
       await fixture.runtime.advance(0)
       expect(write.error, code).to.be.instanceOf(errorClass).and.include({ code })
@@ -268,16 +268,16 @@ describe('KvClient', () => {
       (key) => shardOf(Buffer.from(key), 8) !== shardOf(Buffer.from('t'), 8),
     )!
     const cases: [string, () => Promise<unknown>][] = [
-      ['TOO_MANY_OPERATIONS', () => client.batch(Array.from({ length: 4 }, () => ({ delete: '{t}a' })))],
-      ['BATCH_TOO_LARGE', () => client.batch([operation, operation, { put: '{t}a', value: '123456789' }])],
-      ['VALUE_TOO_LARGE', () => client.batch([{ put: '{t}a', value: '12345678901' }])],
-      ['KEY_TOO_LARGE', () => client.txn({ then: [{ get: '{t}'.padEnd(21, 'k') }] })],
-      ['EMPTY_KEY', () => client.txn({ if: [{ key: '', absent: true }] })],
-      ['CROSS_SHARD', () => client.batch([operation, { delete: foreign }])],
-      ['CROSS_SHARD', () => client.txn({ if: [{ key: '{t}a', absent: true }], else: [{ get: foreign }] })],
-      ['CROSS_SHARD', () => client.put('{t}a', '', { fence: { key: foreign, revision: 1 } })],
-      ['CROSS_SHARD', () => client.batch([operation], { fence: { key: foreign, revision: 1 } })],
-      ['INVALID_ARGUMENT', () => client.increment('{t}a', 0.5)],
+      ['TOO_MANY_OPERATIONS', () => client.kv.batch(Array.from({ length: 4 }, () => ({ delete: '{t}a' })))],
+      ['BATCH_TOO_LARGE', () => client.kv.batch([operation, operation, { put: '{t}a', value: '123456789' }])],
+      ['VALUE_TOO_LARGE', () => client.kv.batch([{ put: '{t}a', value: '12345678901' }])],
+      ['KEY_TOO_LARGE', () => client.kv.txn({ then: [{ get: '{t}'.padEnd(21, 'k') }] })],
+      ['EMPTY_KEY', () => client.kv.txn({ if: [{ key: '', absent: true }] })],
+      ['CROSS_SHARD', () => client.kv.batch([operation, { delete: foreign }])],
+      ['CROSS_SHARD', () => client.kv.txn({ if: [{ key: '{t}a', absent: true }], else: [{ get: foreign }] })],
+      ['CROSS_SHARD', () => client.kv.put('{t}a', '', { fence: { key: foreign, revision: 1 } })],
+      ['CROSS_SHARD', () => client.kv.batch([operation], { fence: { key: foreign, revision: 1 } })],
+      ['INVALID_ARGUMENT', () => client.kv.increment('{t}a', 0.5)],
     ]
     for (const [code, call] of cases) {
       const refused = trackPromise(call())
@@ -285,14 +285,14 @@ describe('KvClient', () => {
       expect(refused.error, code).to.be.instanceOf(InvalidArgumentError).and.include({ code })
     }
     expect(await fixture.requests(1000)).to.have.length(0)
-    trackPromise(client.batch([operation, operation, { put: '{t}a', value: '' }]))
+    trackPromise(client.kv.batch([operation, operation, { put: '{t}a', value: '' }]))
     expect(await fixture.requests()).to.have.length(1)
     client.close()
   })
 
   it('settles a call once, and ignores duplicate replies and replies of the wrong size', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     const request = await fixture.request()
     fixture.replyWrites(request, [])
     await fixture.runtime.advance(0)
@@ -308,7 +308,7 @@ describe('KvClient', () => {
 
   it('accepts a late reply unless it is `stale`, and lengthens the request timeout afterwards', async () => {
     const fixture = new ClientFixture()
-    const first = trackPromise(fixture.client.put(key1, 'v'))
+    const first = trackPromise(fixture.client.kv.put(key1, 'v'))
     const slow = await fixture.request()
     const repeated = await fixture.request()
     const sentMs = fixture.runtime.nowMs()
@@ -323,7 +323,7 @@ describe('KvClient', () => {
     fixture.acknowledge(third)
     // The timeout of the next request is twice the measured latency.
     const elapsedMs = fixture.runtime.nowMs() - sentMs
-    const second = trackPromise(fixture.client.put(key1, 'v'))
+    const second = trackPromise(fixture.client.kv.put(key1, 'v'))
     const extended = await fixture.request()
     expect(await fixture.requests(1.5 * elapsedMs)).to.have.length(0)
     fixture.acknowledge(extended)
@@ -335,11 +335,11 @@ describe('KvClient', () => {
   it('does not count the wait of a long poll as latency, so a lost write is still retried promptly', async () => {
     const fixture = new ClientFixture({ attemptTimeoutMs: 100 })
     // One late reply makes the client start to estimate the latency.
-    trackPromise(fixture.client.put(key1, 'v'))
+    trackPromise(fixture.client.kv.put(key1, 'v'))
     const late = await fixture.request()
     await fixture.request()
     fixture.acknowledge(late)
-    trackPromise(fixture.client.watch({ key: key1 })[Symbol.asyncIterator]().next())
+    trackPromise(fixture.client.kv.watch({ key: key1 })[Symbol.asyncIterator]().next())
     const sections = [{ shard: shardOf(Buffer.from(key1), router.shards), position: 1, events: [] }]
     const page = encodeWatchPage({ node: 1, known: 1, sections })
     // The wait of a poll doubles with each reply.
@@ -348,7 +348,7 @@ describe('KvClient', () => {
     expect(poll.kind).to.equal(RequestKind.watch)
     expect(await fixture.requests(idlePollWaitMs)).to.deep.equal([])
     fixture.reply(poll, ReplyStatus.done, page)
-    trackPromise(fixture.client.put(key1, 'w'))
+    trackPromise(fixture.client.kv.put(key1, 'w'))
     const writes = (await fixture.requests(400)).filter(({ kind }) => kind === RequestKind.write)
     expect(writes).to.have.length(2)
     fixture.client.close()
@@ -357,7 +357,7 @@ describe('KvClient', () => {
   it('K3: resends a refused write with a later session start if no session has expired since it was first sent', async () => {
     const fixture = new ClientFixture()
     fixture.timeMs = 5000
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     const first = await fixture.request()
     const expired = { status: CommandStatus.expired, version: 4000, revision: first.batch!.sessionStart + 70 }
     // This also holds for a write that was sent twice.
@@ -372,7 +372,7 @@ describe('KvClient', () => {
     fixture.acknowledge(third)
     await fixture.runtime.advance(0)
     expect(put.state).to.equal('resolved')
-    trackPromise(fixture.client.put(key2, 'v'))
+    trackPromise(fixture.client.kv.put(key2, 'v'))
     expect((await fixture.request()).batch!.sessionStart, 'of all that follows').to.equal(
       first.batch!.sessionStart + 71,
     )
@@ -384,9 +384,9 @@ describe('KvClient', () => {
     const never = () => new Promise<string>(() => {})
     const controller = new AbortController()
     const calls = [
-      fixture.client.update(key1, never, { timeoutMs: 100 }),
-      fixture.client.getOrPut(key1, never, { signal: controller.signal, timeoutMs: Number.POSITIVE_INFINITY }),
-      fixture.client.update(key1, never),
+      fixture.client.kv.update(key1, never, { timeoutMs: 100 }),
+      fixture.client.kv.getOrPut(key1, never, { signal: controller.signal, timeoutMs: Number.POSITIVE_INFINITY }),
+      fixture.client.kv.update(key1, never),
     ].map((call) => trackPromise<unknown>(call))
     fixture.replyReads(await fixture.request(), [undefined, undefined, undefined])
     await fixture.runtime.advance(99)
@@ -403,7 +403,7 @@ describe('KvClient', () => {
 
   it('applies the deadline of a count to each page separately', async () => {
     const fixture = new ClientFixture()
-    const count = trackPromise(fixture.client.count({ timeoutMs: 100 }))
+    const count = trackPromise(fixture.client.kv.count({ timeoutMs: 100 }))
     for (let pages = 0; pages < 6; pages++) {
       for (const request of await fixture.requests(60))
         fixture.reply(
@@ -422,10 +422,10 @@ describe('KvClient', () => {
   it('never reports an unknown outcome for a read-only transaction', async () => {
     const fixture = new ClientFixture()
     const reads = trackPromise(
-      fixture.client.txn({ if: [{ key: key1, absent: true }], then: [{ get: key1 }] }, { timeoutMs: 50 }),
+      fixture.client.kv.txn({ if: [{ key: key1, absent: true }], then: [{ get: key1 }] }, { timeoutMs: 50 }),
     )
     const writes = trackPromise(
-      fixture.client.txn({ if: [{ key: key1, absent: true }], else: [{ delete: key1 }] }, { timeoutMs: 50 }),
+      fixture.client.kv.txn({ if: [{ key: key1, absent: true }], else: [{ delete: key1 }] }, { timeoutMs: 50 }),
     )
     expect((await fixture.request()).batch!.commands).to.have.length(2)
     await fixture.runtime.advance(100)
@@ -438,7 +438,7 @@ describe('KvClient', () => {
 
   it('rejects a put with ClosedError if the client closes before its lease is granted', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v', { lease: fixture.client.kv.lease({ ttlMs: 10_000 }) }))
     await fixture.request()
     fixture.client.close()
     await fixture.runtime.advance(0)
@@ -448,7 +448,7 @@ describe('KvClient', () => {
   it('K4: reports an unknown outcome for a write that may have been applied before its session expired', async () => {
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9 })
     fixture.timeMs = 5000
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     const request = await fixture.request()
     fixture.replyWrites(
       request,
@@ -463,7 +463,7 @@ describe('KvClient', () => {
   it('K4: reports an unknown outcome if the session of a sent write has expired after a shard move', async () => {
     const own = new Router(router.map)
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9, router: own })
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     const { batch } = await fixture.request()
     own.learn(new Map([[shardOf(Buffer.from(key1), own.shards), { group: 2, epoch: 1 }]]))
     const repeated = await fixture.request()
@@ -482,7 +482,7 @@ describe('KvClient', () => {
         attemptTimeoutMs: 1e9,
         router: new Router(router.map),
       })
-      const put = trackPromise(fixture.client.put(key1, 'v'))
+      const put = trackPromise(fixture.client.kv.put(key1, 'v'))
       const first = await fixture.request()
       fixture.replyWrites(first, [{ status: CommandStatus.moved, version: 1, revision: 2 }])
       const second = await fixture.request()
@@ -522,9 +522,9 @@ describe('KvClient', () => {
 
   it('K3: keeps the original session start of a write, and batches only writes with the same one', async () => {
     const fixture = new ClientFixture()
-    const old = trackPromise(fixture.client.put(key1, 'old'))
+    const old = trackPromise(fixture.client.kv.put(key1, 'old'))
     const first = await fixture.request()
-    const refused = trackPromise(fixture.client.put(key2, 'refused'))
+    const refused = trackPromise(fixture.client.kv.put(key2, 'refused'))
     const other = await fixture.request()
     fixture.replyWrites(other, [{ status: CommandStatus.expired, version: 0, revision: other.batch!.sessionStart }])
     const renewed = await fixture.request()
@@ -532,7 +532,7 @@ describe('KvClient', () => {
     fixture.acknowledge(renewed)
     // The old write is retried while a new write to its group is queued.
     fixture.refuse(first, ReplyStatus.overloaded)
-    const fresh = trackPromise(fixture.client.put(keyIn(1, 1), 'fresh'))
+    const fresh = trackPromise(fixture.client.kv.put(keyIn(1, 1), 'fresh'))
     const repeated: ReceivedRequest[] = []
     while (repeated.length < 2) repeated.push(...(await fixture.requests(1)))
     expect(repeated.map(({ batch }) => batch!.sessionStart).sort()).to.deep.equal(
@@ -548,7 +548,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture({ sessionTtlMs: 40_000 })
     const asked = async (key: string) => {
       const before = fixture.timeRequests
-      const put = trackPromise(fixture.client.put(key, 'v'))
+      const put = trackPromise(fixture.client.kv.put(key, 'v'))
       fixture.acknowledge(await fixture.request())
       await fixture.runtime.advance(0)
       expect(put.state).to.equal('resolved')
@@ -566,11 +566,11 @@ describe('KvClient', () => {
 
   it('hazard c6: on a timeout or abort, only a write that was sent has an unknown outcome', async () => {
     const fixture = new ClientFixture()
-    const sent = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 100 }))
-    const read = trackPromise(fixture.client.get(key1, { timeoutMs: 100 }))
+    const sent = trackPromise(fixture.client.kv.put(key1, 'v', { timeoutMs: 100 }))
+    const read = trackPromise(fixture.client.kv.get(key1, { timeoutMs: 100 }))
     expect(await fixture.requests()).to.have.length(2)
     const controller = new AbortController()
-    const aborted = trackPromise(fixture.client.put(key2, 'v', { signal: controller.signal }))
+    const aborted = trackPromise(fixture.client.kv.put(key2, 'v', { signal: controller.signal }))
     const reason = new Error('enough')
     controller.abort(reason)
     await fixture.runtime.advance(150)
@@ -579,7 +579,7 @@ describe('KvClient', () => {
     expect(aborted.error).to.equal(reason)
     expect(await fixture.requests(2000), 'nothing is asked for those who left').to.have.length(0)
     const late = new AbortController()
-    const unknown = trackPromise(fixture.client.put(key2, 'v', { signal: late.signal }))
+    const unknown = trackPromise(fixture.client.kv.put(key2, 'v', { signal: late.signal }))
     await fixture.request()
     late.abort(reason)
     await fixture.runtime.advance(0)
@@ -589,7 +589,7 @@ describe('KvClient', () => {
 
   it('follows a leader hint immediately, but pauses if the hints form a cycle', async () => {
     const fixture = new ClientFixture()
-    trackPromise(fixture.client.put(key1, 'v'))
+    trackPromise(fixture.client.kv.put(key1, 'v'))
     let request = await fixture.request()
     let asked = 0
     const startMs = fixture.runtime.nowMs()
@@ -610,7 +610,7 @@ describe('KvClient', () => {
     const puts: { state: string }[] = []
     const requests = []
     for (let at = 0; at < 5; at++) {
-      puts.push(trackPromise(fixture.client.put(key1, `${at}`)))
+      puts.push(trackPromise(fixture.client.kv.put(key1, `${at}`)))
       requests.push(await fixture.request())
     }
     const leader = requests[0]!.node === 'a' ? 'b' : 'a'
@@ -625,7 +625,7 @@ describe('KvClient', () => {
 
   it('hazard E1.10: does not retry in a tight loop after a malformed reply', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     let request = await fixture.request()
     let asked = 0
     const startMs = fixture.runtime.nowMs()
@@ -646,10 +646,10 @@ describe('KvClient', () => {
 
   it('advances the low-water mark of each group independently', async () => {
     const fixture = new ClientFixture()
-    trackPromise(fixture.client.put(key1, 'stuck'))
+    trackPromise(fixture.client.kv.put(key1, 'stuck'))
     await fixture.request()
     for (let at = 0; at < 3; at++) {
-      trackPromise(fixture.client.put(key2, `${at}`))
+      trackPromise(fixture.client.kv.put(key2, `${at}`))
       const request = await fixture.request()
       expect(request.batch!.lowWater, `write ${at}`).to.equal(request.batch!.commands[0]!.sequence)
       fixture.acknowledge(request)
@@ -661,15 +661,15 @@ describe('KvClient', () => {
     const fixture = new ClientFixture({ maxWaitingOperations: 3 })
     const { client } = fixture
     const waiting = [
-      trackPromise(client.put(key1, 'v')),
-      trackPromise(client.get(key1)),
-      trackPromise(client.put(key2, 'v')),
+      trackPromise(client.kv.put(key1, 'v')),
+      trackPromise(client.kv.get(key1)),
+      trackPromise(client.kv.put(key2, 'v')),
     ]
-    const over = trackPromise(client.get(key2))
+    const over = trackPromise(client.kv.get(key2))
     await fixture.requests()
     expect(over.error).to.be.instanceOf(OverloadedError)
     for (const options of [{ ifVersion: -1 }, { timeoutMs: -1 }]) {
-      const refused = trackPromise(client.put(key1, 'v', options))
+      const refused = trackPromise(client.kv.put(key1, 'v', options))
       await fixture.runtime.advance(0)
       expect(refused.error).to.be.instanceOf(InvalidArgumentError)
     }
@@ -678,7 +678,7 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect(waiting[0]!.error).to.be.instanceOf(OutcomeUnknownError)
     expect(waiting[1]!.error).to.be.instanceOf(ClosedError)
-    const after = trackPromise(client.get(key1))
+    const after = trackPromise(client.kv.get(key1))
     await fixture.runtime.advance(0)
     expect(after.error).to.be.instanceOf(ClosedError)
     expect(await fixture.requests(60_000)).to.have.length(0)
@@ -692,7 +692,7 @@ describe('KvClient', () => {
     process.removeAllListeners('unhandledRejection')
     process.on('unhandledRejection', onRejection)
     try {
-      const many = trackPromise(fixture.client.getMany(Array.from({ length: 10 }, () => key1)))
+      const many = trackPromise(fixture.client.kv.getMany(Array.from({ length: 10 }, () => key1)))
       await fixture.runtime.advance(0)
       expect(many.error).to.be.instanceOf(OverloadedError)
       fixture.client.close()
@@ -706,7 +706,7 @@ describe('KvClient', () => {
 
   it('fails the calls of a request immediately if the group reports it as malformed', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     fixture.refuse(await fixture.request(), ReplyStatus.malformed, 'too long')
     await fixture.runtime.advance(0)
     expect(put.error).to.be.instanceOf(QuorateError).and.include({ code: 'REFUSED' })
@@ -717,7 +717,7 @@ describe('KvClient', () => {
     let served = 0
     const service = { assent: () => undefined, handle: () => served++ }
     const fixture = new ClientFixture({ local: { nodeId: 'a', service: service as unknown as KvService } })
-    void trackPromise(fixture.client.get(key1))
+    void trackPromise(fixture.client.kv.get(key1))
     for (let elapsedMs = 0; served === 0 && elapsedMs < 1000; elapsedMs += 50) {
       fixture.channel.links.onLost('a', 'its old address', 'the connection was refused')
       for (const request of await fixture.requests(50)) fixture.refuse(request, ReplyStatus.notLeader, 'a')
@@ -728,7 +728,7 @@ describe('KvClient', () => {
 
   it('tries another node immediately when a connection is lost', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v'))
     const request = await fixture.request()
     fixture.channel.links.onLost(request.node, 'its address', 'gone')
     const again = await fixture.request(20)
@@ -742,7 +742,7 @@ describe('KvClient', () => {
   it('hazard q1: sends large values only as fast as the group accepts them', async () => {
     const fixture = new ClientFixture({ maxWaitingBytes: 1024 * 1024 * 1024 })
     const puts = Array.from({ length: 30 }, (_, at) =>
-      trackPromise(fixture.client.put(keyIn(1, at % 3), Buffer.alloc(1024 * 1024, at))),
+      trackPromise(fixture.client.kv.put(keyIn(1, at % 3), Buffer.alloc(1024 * 1024, at))),
     )
     const order: number[] = []
     const underWay = await fixture.requests()
@@ -765,9 +765,9 @@ describe('KvClient', () => {
 
   it('sends a lease command past the large values that are waiting', async () => {
     const fixture = new ClientFixture({ maxWaitingBytes: 1024 * 1024 * 1024 })
-    for (let count = 0; count < 10; count++) trackPromise(fixture.client.put(key1, Buffer.alloc(1024 * 1024)))
+    for (let count = 0; count < 10; count++) trackPromise(fixture.client.kv.put(key1, Buffer.alloc(1024 * 1024)))
     expect(await fixture.requests()).to.have.length.below(10)
-    trackPromise(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
+    trackPromise(fixture.client.kv.put(key1, 'v', { lease: fixture.client.kv.lease({ ttlMs: 10_000 }) }))
     const { batch } = await fixture.request(0)
     expect(batch!.commands.map(({ type }) => type)).to.deep.equal([CommandType.lease])
     fixture.client.close()
@@ -775,14 +775,14 @@ describe('KvClient', () => {
 
   it('hazard q1: backs off when it resends a slow request, so that duplicates do not add to the load', async () => {
     const fixture = new ClientFixture()
-    const put = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 60_000 }))
+    const put = trackPromise(fixture.client.kv.put(key1, 'v', { timeoutMs: 60_000 }))
     const requests = await fixture.requests(31_000)
     expect(requests.length).to.be.within(3, 6)
     // Any successful reply resets the timeout.
     fixture.acknowledge((await fixture.request(60_000))!)
     await fixture.runtime.advance(0)
     expect(put.state).to.equal('resolved')
-    trackPromise(fixture.client.put(key1, 'w'))
+    trackPromise(fixture.client.kv.put(key1, 'w'))
     await fixture.request()
     expect(await fixture.requests(1500)).to.have.length(1)
     fixture.client.close()

@@ -36,7 +36,7 @@ describe('a leader that has moved', () => {
       ...nothing,
     })
 
-    const put = trackPromise(client.put(keyIn(1), 'value'))
+    const put = trackPromise(client.kv.put(keyIn(1), 'value'))
     const startMs = runtime.nowMs()
     let asked = await fixture.request()
     while (asked.node !== 'new b' && runtime.nowMs() - startMs < 2000) {

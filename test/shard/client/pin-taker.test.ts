@@ -1,6 +1,6 @@
 /** Tests which steps PinTaker sends to each group, against leaders whose responses the test scripts. */
 import { expect } from 'chai'
-import { createAwaitWithin } from '../../../src/kv/calls/kv-conveniences.js'
+import { createAwaitWithin } from '../../../src/base/await-within.js'
 import { defaultLimits } from '../../../src/protocol/limits.js'
 import {
   PinAction,

@@ -36,13 +36,13 @@ describe('ReplyHandler', () => {
   })
   afterEach(() => fixture.client.close())
 
-  const putBoth = () => keys.map((key) => trackPromise(fixture.client.put(key, 'v')))
-  const getBoth = (options = {}) => keys.map((key) => trackPromise(fixture.client.get(key, options)))
+  const putBoth = () => keys.map((key) => trackPromise(fixture.client.kv.put(key, 'v')))
+  const getBoth = (options = {}) => keys.map((key) => trackPromise(fixture.client.kv.get(key, options)))
   const sentKeys = async (afterMs = 0) => (await fixture.requests(afterMs)).map(keysOf)
 
   /** Returns the node that the client takes for the leader of group 1, and confirms it. */
   async function presumedLeader(): Promise<string> {
-    trackPromise(fixture.client.get(other))
+    trackPromise(fixture.client.kv.get(other))
     const request = await fixture.request()
     fixture.replyReads(request, [undefined])
     return request.node
@@ -161,7 +161,7 @@ describe('ReplyHandler', () => {
   })
 
   it('starts a moved write over after its session has expired, if every earlier copy was refused', async () => {
-    const put = trackPromise(fixture.client.put(one, 'v'))
+    const put = trackPromise(fixture.client.kv.put(one, 'v'))
     fixture.refuse(await fixture.request(), ReplyStatus.notLeader)
     fixture.replyWrites(await fixture.request(), [movedToGroup2])
     const request = await fixture.request()
@@ -173,7 +173,7 @@ describe('ReplyHandler', () => {
 
   it('does not start a write over that its caller has aborted', async () => {
     const controller = new AbortController()
-    trackPromise(fixture.client.put(one, 'v', { signal: controller.signal }))
+    trackPromise(fixture.client.kv.put(one, 'v', { signal: controller.signal }))
     const request = await fixture.request()
     controller.abort()
     fixture.replyWrites(request, [{ status: CommandStatus.again, version: 0, revision: 0 }])
@@ -185,20 +185,20 @@ describe('ReplyHandler', () => {
   })
 
   it('has a scan divide its shards again at once if one of them has moved', async () => {
-    trackPromise(fixture.client.count({ gte: one, lte: one }))
+    trackPromise(fixture.client.kv.count({ gte: one, lte: one }))
     fixture.reply(await fixture.request(), ReplyStatus.moved, newOwner().finish())
     expect((await fixture.request(0)).group).to.equal(2)
   })
 
   it('delays no other request if a node has too many watches', async () => {
-    trackPromise(fixture.client.watch({ key: one }).ready)
+    trackPromise(fixture.client.kv.watch({ key: one }).ready)
     fixture.refuse(await fixture.request(), ReplyStatus.overloaded)
     getBoth()
     expect(await sentKeys()).to.deep.equal([keys])
   })
 
   it('does not take the small, late reply to a long poll for a slow link', async () => {
-    trackPromise(fixture.client.watch({ key: one }).ready)
+    trackPromise(fixture.client.kv.watch({ key: one }).ready)
     const late = await fixture.request()
     await fixture.requests(30_000)
     fixture.reply(late, ReplyStatus.done, encodeWatchPage({ node: 1, known: 1, sections: [] }))

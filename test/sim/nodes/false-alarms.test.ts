@@ -14,7 +14,7 @@ import { type InjectBug, runNodeSimulation } from '../../../sim/nodes/simulation
 import { World } from '../../../sim/nodes/world.js'
 import { OutcomeUnknownError } from '../../../src/base/errors.js'
 import { LeaseHandle } from '../../../src/kv/calls/lease-handle.js'
-import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { KvStore } from '../../../src/view/kv-store.js'
 import { firstSeed as seed, seedRange } from '../../support/seed.js'
 
 const idlePlan: NodePlan = { ...directedPlan('lostDisks', seed), faults: [], operations: [], faultyUs: 2_000_000 }
@@ -113,7 +113,7 @@ describe('the node simulator', () => {
             return runUntil.apply(this, args)
           }
         })
-        seams.replace(KvClient, 'put', (put) => {
+        seams.replace(KvStore, 'put', (put) => {
           return async function (...args) {
             if (remaining === 0) return put.apply(this, args)
             remaining--

@@ -7,6 +7,7 @@
  */
 
 import type { Reader } from '../../../base/codec.js'
+import { toKeyValue } from '../../../kv/calls/copies.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
 import type { ReadOptions, WaitOptions } from '../../../kv/kv.js'
 import {
@@ -21,7 +22,6 @@ import { encloses, type TextRange, textRangeOf } from '../../../protocol/keys/fo
 import { shardOf, shardOfRange, shardsOfRange } from '../../../protocol/keys/sharding.js'
 import { type ReadKey, readReadResult } from '../../../protocol/messages/kv-protocol.js'
 import { PinAction, PinnedForm, PinPurpose, readKeyExpiry } from '../../../protocol/messages/pin-protocol.js'
-import { toKeyValue } from '../operations.js'
 import { awaitCluster } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
 import { encodeCursor } from '../watch-cursor.js'

@@ -7,11 +7,12 @@
  * 2. An attempt succeeds only if it covers the home of every prepared part, because the commit record is there.
  * 3. A failed attempt releases its pins at once, because writers may be waiting for it.
  */
+
+import type { AwaitWithin } from '../../../base/await-within.js'
 import { toLatin1 } from '../../../base/bytes.js'
 import { backoff } from '../../../base/retry.js'
 import { sharedController } from '../../../base/signals.js'
 import { pause } from '../../../base/waiting.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { WaitOptions } from '../../../kv/kv.js'
 import type { TextRange } from '../../../protocol/keys/footprint.js'
 import { Consistency } from '../../../protocol/messages/kv-protocol.js'

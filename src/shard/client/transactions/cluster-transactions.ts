@@ -1,21 +1,16 @@
 /**
- * ClusterTransactions is the backend of `kv.transaction()` for nodes, clients and local stores. It owns what the calls
- * of a client have in common, and gives each call a coordinator.
+ * ClusterTransactions owns what the transactions of a KV client have in common, and gives each call a coordinator.
  *
  * Invariant: nothing is sent before every node of the cluster runs a release that has transactions.
  */
 
+import type { AwaitWithin } from '../../../base/await-within.js'
 import { toBytes, toLatin1 } from '../../../base/bytes.js'
-import type { Runtime } from '../../../base/runtime.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { KeyLike } from '../../../kv/kv.js'
 import { CallWindow } from '../../../kv/order/call-window.js'
 import { CommitQueues } from '../../../kv/order/commit-queues.js'
 import { Turns } from '../../../kv/order/turns.js'
-import type { UpdateSharing } from '../../../kv/order/update-order.js'
-import type { CallOptions, Coordinator, Remaining, TransactionBackend } from '../../../kv/transactions/backend.js'
-import { runSharedUpdate } from '../../../kv/transactions/run-update.js'
-import type { Limits } from '../../../protocol/limits.js'
+import type { CallOptions, Coordinator, Remaining } from '../../../kv/transactions/backend.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
@@ -28,30 +23,19 @@ import { Resolver } from './resolver.js'
 import { TwoPhaseCommit } from './two-phase-commit.js'
 
 export interface ClusterTransactionsOptions extends ClientContext {
-  readonly owner: TransactionBackend['owner']
   readonly sender: OperationSender
   readonly requestTimeoutMs: number
   readonly awaitWithin: AwaitWithin
   readonly shardsByGroup: ScanSource['shardsByGroup']
 }
 
-export class ClusterTransactions implements TransactionBackend, UpdateSharing {
-  readonly owner: TransactionBackend['owner']
-  readonly runtime: Runtime
-  readonly limits: Limits
-  readonly requestTimeoutMs: number
-  readonly awaitWithin: AwaitWithin
+export class ClusterTransactions {
   readonly resolver: Resolver
   readonly snapshots: ClusterSnapshots
   readonly #context: CoordinatorContext
 
   constructor(options: ClusterTransactionsOptions) {
     const { runtime, awaitWithin } = options
-    this.owner = options.owner
-    this.runtime = runtime
-    this.limits = options.limits
-    this.requestTimeoutMs = options.requestTimeoutMs
-    this.awaitWithin = awaitWithin
     this.snapshots = new ClusterSnapshots(options)
     const requests = new TransactionRequests(options.sender, options.router)
     this.resolver = new Resolver(requests, runtime)
@@ -70,10 +54,6 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
     }
   }
 
-  onConflict(): void {
-    this.#context.sender.metrics.transactionConflicts++
-  }
-
   begin(remaining: Remaining, options: CallOptions): Coordinator {
     return new ClusterCoordinator(this.#context, remaining, options)
   }
@@ -83,6 +63,4 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
     if (isHeldUp) return isClusterReady(this.#context)
     return !queues.isEmpty && queues.has(toLatin1(toBytes(key)))
   }
-
-  readonly update: UpdateSharing['update'] = (key, change, options) => runSharedUpdate(this, key, change, options)
 }

@@ -14,9 +14,10 @@
  * 3. Conflicting writers that go on alone wait in their client, and only the first asks the leader. Waiting at the
  *    leader takes repeated requests, whose number would grow with the square of a burst.
  */
+
+import type { AwaitWithin } from '../../../base/await-within.js'
 import { toLatin1 } from '../../../base/bytes.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
 import type { CallWindow, WindowCall } from '../../../kv/order/call-window.js'
 import { bytesOf, type CommitQueues, maxRoundBytes } from '../../../kv/order/commit-queues.js'

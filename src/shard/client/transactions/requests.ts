@@ -1,5 +1,6 @@
 /** TransactionRequests sends the single requests of transactions: reads, commit steps, validations and reservations. */
 
+import { toKeyValue } from '../../../kv/calls/copies.js'
 import type { ReadPosition, WaitOptions } from '../../../kv/kv.js'
 import type { KeyState } from '../../../kv/transactions/backend.js'
 import { CommandType } from '../../../protocol/entries/command.js'
@@ -16,7 +17,7 @@ import {
 } from '../../../protocol/messages/transaction-protocol.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
-import { ReadOperation, ReserveOperation, toKeyValue, ValidateOperation, WriteOperation } from '../operations.js'
+import { ReadOperation, ReserveOperation, ValidateOperation, WriteOperation } from '../operations.js'
 
 export interface StepResult {
   readonly outcome: StepOutcome

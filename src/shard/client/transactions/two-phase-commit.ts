@@ -10,13 +10,13 @@
  * 3. Each run of the protocol has a new id.
  */
 
+import type { AwaitWithin } from '../../../base/await-within.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
 import { NoSpaceError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../../base/errors.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../../kv/calls/lease-handle.js'
 import {
   type AttemptFootprint,
