@@ -35,7 +35,7 @@ export const optionTable = {
   memory: testingShapes.memory,
   statusHandler: handlerShape,
   tracing: tracingShape,
-  increment: kvShapes.put,
+  increment: kvShapes.increment,
   transaction: kvShapes.change,
   getOrPut: kvShapes.change,
   openOutput: kvShapes.read,

@@ -62,7 +62,7 @@ export interface Keys {
   /** `kv.put` */
   put: q.PutOptions
   /** `kv.increment` */
-  increment: q.PutOptions
+  increment: q.WriteOptions & q.LifetimeOptions
   /** `kv.delete` */
   write: q.WriteOptions
   /** `kv.getOrPut` */
@@ -87,8 +87,10 @@ export interface Keys {
 export interface Transactions {
   /** `kv.transaction` */
   runTransaction: q.TransactionOptions
-  /** `tx.put`, `increment` and `sum` */
-  transactionPut: q.LifetimeOptions
+  /** `tx.put` */
+  transactionPut: q.PutExpiryOptions
+  /** `tx.increment` and `sum` */
+  transactionSum: q.LifetimeOptions
   /** `tx.scan`, `keys` and `count` */
   transactionScan: q.TransactionScanOptions
   /** `kv.txn` and `batch` */

@@ -31,7 +31,7 @@ import { RefusedError } from './errors.js'
 export const release: string = '0.5.0'
 
 /** The range of protocol versions that this build speaks. */
-export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 5, latest: 5 }
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 5, latest: 6 }
 
 /** The first release that speaks `protocol.oldest`. */
 export const oldestRelease = '0.5.0'

@@ -80,16 +80,25 @@ export const get: Command = {
   },
 }
 
+function rethrowWithFlags(error: unknown): never {
+  if (!(error instanceof InvalidArgumentError && error.code === 'EXPIRY_REQUIRED')) throw error
+  throw new InvalidArgumentError(
+    'The key expires, so --if-version needs --keep-expiry, a new --ttl-ms, or --ttl-ms Infinity to make the key permanent',
+    error.code,
+  )
+}
+
 export const put: Command = {
   usage: '<key> <value or -> --seeds <address>,…',
   options: {
     ...storeOptions,
     ...keyParts,
-    'ttl-ms': 'expire the key after this many milliseconds',
+    'ttl-ms': 'expire the key after this many milliseconds, or never if this is Infinity',
+    'keep-expiry': 'leave the expiry of an existing key as it is',
     'if-version': 'write only if the key has this version; 0 means that the key must not exist',
     json: 'print the version and revision as JSON',
   },
-  flags: ['parts', 'json'],
+  flags: ['parts', 'keep-expiry', 'json'],
   arguments: 2,
   examples: [
     'quorate put config \'{"debug":true}\' --seeds 127.0.0.1:7001 --if-version 0',
@@ -102,14 +111,17 @@ export const put: Command = {
       )
     const key = keyOf(text!, cliOptions)
     const options = withoutUndefined({
-      ttlMs: integerOption(cliOptions, 'ttl-ms'),
+      ttlMs: cliOptions['ttl-ms'] === 'Infinity' ? Number.POSITIVE_INFINITY : integerOption(cliOptions, 'ttl-ms'),
+      keepExpiry: Boolean(cliOptions['keep-expiry']),
       ifVersion: integerOption(cliOptions, 'if-version'),
       ...timeoutOf(cliOptions),
     })
     checkStoreOptions(cliOptions)
     // The input is read first, because the command that writes it may have the same local store open.
     const content = value === '-' ? await readValue() : value!
-    const { version, revision } = await withKv(cliOptions, (kv) => kv.put(key, content, options))
+    const { version, revision } = await withKv(cliOptions, (kv) => kv.put(key, content, options)).catch(
+      rethrowWithFlags,
+    )
     return cliOptions['json'] ? JSON.stringify({ version, revision }) : `version ${version}`
   },
 }

@@ -130,8 +130,9 @@ export interface WriteOptions extends FenceOptions {
 /**
  * When a key expires. Pass either `ttlMs` or `lease`; with neither, the key stays until it is deleted.
  *
- * Every put replaces the key's expiry, so a put without these options makes the key permanent. An `increment` of an
- * existing key leaves the expiry unchanged, and an `update` must say what becomes of it.
+ * A put replaces the key's expiry, so a plain put without these options makes the key permanent. A write that depends
+ * on the key's current state must say what becomes of the expiry (see `PutExpiryOptions`). An `increment` of an
+ * existing key leaves the expiry unchanged.
  *
  * An expired key is removed as if it had been deleted. A key never expires early, but it may expire up to half a second
  * late. TTLs keep running while the store is stopped or has no leader, but leases do not.
@@ -150,10 +151,20 @@ export interface LifetimeOptions {
 }
 
 /**
- * Options of `update` and `updateMany`. A call that writes an expiring key must say what becomes of the expiry, with
- * `keepExpiry`, `ttlMs` or `lease`. Otherwise it rejects with InvalidArgumentError `EXPIRY_REQUIRED`.
+ * What a put or an update does with the expiry of its key. A write that depends on the current state of an expiring key
+ * must have `keepExpiry`, `ttlMs` or `lease`; `ttlMs: Infinity` makes the key permanent. Otherwise it writes nothing,
+ * and rejects with InvalidArgumentError `EXPIRY_REQUIRED`. These writes depend on the key's state:
+ *
+ * - an `update` or `updateMany`,
+ * - a put with `ifVersion` or `ifRevision`,
+ * - a put in a `txn` that has a condition on the version, revision or value of that key, and
+ * - a put in a transaction whose function has read the value of that key.
+ *
+ * @example
+ * const { revision } = await kv.put('code', '492817', { ttlMs: 600_000 })
+ * await kv.put('code', 'used', { ifRevision: revision, keepExpiry: true })
  */
-export interface UpdateOptions extends FenceOptions, LifetimeOptions {
+export interface PutExpiryOptions extends LifetimeOptions {
   /**
    * Leaves the expiry of an existing key as it is: its remaining time, or its lease, which may be another process's.
    * `ttlMs` or `lease` then applies only if the call creates the key. Default: false.
@@ -161,8 +172,11 @@ export interface UpdateOptions extends FenceOptions, LifetimeOptions {
   readonly keepExpiry?: boolean | undefined
 }
 
-/** Options of `put` and `increment`: conditions and expiry. */
-export interface PutOptions extends WriteOptions, LifetimeOptions {}
+/** Options of `update` and `updateMany`: a fence and the expiry. */
+export interface UpdateOptions extends FenceOptions, PutExpiryOptions {}
+
+/** Options of `put`: conditions and expiry. */
+export interface PutOptions extends WriteOptions, PutExpiryOptions {}
 
 /** Options of `kv.lease()`. */
 export interface LeaseOptions {
@@ -393,7 +407,7 @@ export interface GetOperation {
 }
 
 /** Writes a key within a transaction or batch. */
-export interface PutOperation extends LifetimeOptions {
+export interface PutOperation extends PutExpiryOptions {
   /** The key to write. */
   readonly put: KeyLike
   /** The value to write. */
@@ -504,6 +518,8 @@ export interface KV {
    * Writes a key, and resolves when the write is durable on a majority of replicas.
    *
    * @throws ConditionFailedError if `ifVersion`, `ifRevision` or `fence` does not hold.
+   * @throws InvalidArgumentError `EXPIRY_REQUIRED` if `ifVersion` or `ifRevision` holds for a key that expires, and the
+   * options do not say what becomes of the expiry.
    * @throws LeaseLostError if the `lease` has ended.
    * @throws UnavailableError if the call times out and the write had no effect.
    * @throws OutcomeUnknownError if the call times out or is aborted after the write was sent; the write may then have
@@ -564,7 +580,9 @@ export interface KV {
    * does not increase. The entry that it has read then has the revision of the shard's next write, so do not use that
    * revision in a condition.
    *
-   * `ttlMs` or `lease` in the options applies to each put that has neither.
+   * `ttlMs` or `lease` in the options applies to each put that has neither. If a condition compares the version,
+   * revision or value of a key that expires, a put of that key in either branch needs `keepExpiry`, `ttlMs` or `lease`.
+   * Otherwise nothing is written, and the call rejects with InvalidArgumentError `EXPIRY_REQUIRED`.
    *
    * @example
    * const { version } = await kv.put('{bank}/ada', '100')
@@ -615,7 +633,11 @@ export interface KV {
    * console.log(value) // 1n
    * const { value: callsThisMinute } = await kv.increment('calls/ada', 1, { ttlMs: 60_000 })
    */
-  increment(key: KeyLike, by?: number | bigint, options?: PutOptions): Promise<WriteResult & { readonly value: bigint }>
+  increment(
+    key: KeyLike,
+    by?: number | bigint,
+    options?: WriteOptions & LifetimeOptions,
+  ): Promise<WriteResult & { readonly value: bigint }>
   /**
    * Atomically reads, modifies and writes a key, using compare-and-set. If another caller writes the key in between,
    * `change` is called again with the new entry, so it should have no side effects. Resolves to the resulting entry, or

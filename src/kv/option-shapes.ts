@@ -32,6 +32,7 @@ export const read = shape({ ...waitShape, consistency: string, onPosition: callb
 export const fenced = shape({ ...waitShape, fence })
 export const conditions = shape({ ifVersion: defined(number, noCondition), ifRevision: defined(number, noCondition) })
 export const expiry = shape({ ttlMs: number, lease: defined(record) })
+export const putExpiry = shape({ ...expiry, keepExpiry: boolean })
 export const write = shape({ ...fenced, ...conditions })
 export const range = shape({ prefix: keyPrefix, gt: bytes, gte: bytes, lt: bytes, lte: bytes })
 export const viewRange = shape({
@@ -69,12 +70,14 @@ const changes = shape({ cursor: string, bookmarks: boolean, signal })
 export const kvShapes = {
   read,
   write,
-  put: shape({ ...write, ...expiry }),
+  put: shape({ ...write, ...putExpiry }),
+  increment: shape({ ...write, ...expiry }),
   /** A write whose conditions are not options. */
   change: shape({ ...fenced, ...expiry }),
-  update: shape({ ...fenced, ...expiry, keepExpiry: boolean }),
+  update: shape({ ...fenced, ...putExpiry }),
   runTransaction: shape({ ...fenced, readOnly: boolean }),
-  transactionPut: expiry,
+  transactionPut: putExpiry,
+  transactionSum: expiry,
   transactionScan: shape({ ...range, reverse: boolean, limit: number, pageEntries: number, keysOnly: boolean }),
   clear: shape({ ...deletion, ...deletedRange(bytes) }),
   partsClear: shape({ ...deletion, ...deletedRange(keyBound) }),
@@ -107,7 +110,7 @@ export const kvShapes = {
   totalsScan: shape({ ...totalsRead, ...viewSelection }),
   totalsPage: shape({ ...totalsRead, ...viewSelection, cursor: stringOrNull }),
   request: shape({ if: defined(list), then: list, else: list }),
-  operation: shape({ get: bytes, put: bytes, delete: bytes, value: bytes, ...expiry }),
+  operation: shape({ get: bytes, put: bytes, delete: bytes, value: bytes, ...putExpiry }),
   condition: shape({
     key: bytes,
     version: conditions.ifVersion,

@@ -1,5 +1,14 @@
 /** The interface of transactions over any keys: what the function of `kv.transaction()` receives. It has only types. */
-import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, ReadOptions, ScanOptions, ValueLike } from './kv.js'
+import type {
+  FenceOptions,
+  KeyLike,
+  KeyValue,
+  LifetimeOptions,
+  PutExpiryOptions,
+  ReadOptions,
+  ScanOptions,
+  ValueLike,
+} from './kv.js'
 
 /** Options of `kv.transaction()`. `timeoutMs` covers all attempts together. The key of `fence` may be in any shard. */
 export interface TransactionOptions extends FenceOptions {
@@ -70,10 +79,13 @@ export interface Transaction {
    * Writes a key when the transaction commits. A TTL counts from then. If the lease has ended by then, the transaction
    * rejects with LeaseLostError.
    *
+   * If the function has read the value of a key that expires, its put needs `keepExpiry`, `ttlMs` or `lease`. Otherwise
+   * the transaction rejects with InvalidArgumentError `EXPIRY_REQUIRED`, and writes nothing.
+   *
    * @example
    * tx.put('greeting', 'hello', { ttlMs: 60_000 })
    */
-  put(key: KeyLike, value: ValueLike, options?: LifetimeOptions): void
+  put(key: KeyLike, value: ValueLike, options?: PutExpiryOptions): void
   /**
    * Deletes a key when the transaction commits. Deleting an absent key is not an error.
    *

@@ -2,7 +2,6 @@
 
 import { toBytes, toLatin1 } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
-import { withoutUndefined } from '../base/options/options.js'
 import { printableKey } from '../base/printable.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
 import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../kv/kv.js'
@@ -51,9 +50,10 @@ export async function writeAcrossShards(kv: KV, writes: readonly Write[], option
     const entries = await tx.getMany(conditions.map(({ key }) => key))
     for (const [at, condition] of conditions.entries()) checkCondition(condition, entries[at])
     for (const operation of operations) {
-      if ('put' in operation)
-        tx.put(operation.put, operation.value, withoutUndefined({ ttlMs: operation.ttlMs, lease: operation.lease }))
-      else tx.delete(operation.delete)
+      if ('put' in operation) {
+        const { put, value, ...expiry } = operation
+        tx.put(put, value, expiry)
+      } else tx.delete(operation.delete)
     }
   }, options)
 }

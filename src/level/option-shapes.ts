@@ -5,7 +5,7 @@
 import { likelyName } from '../base/options/messages.js'
 import { anything, boolean, bytes, defined, number, shape, string } from '../base/options/option-kinds.js'
 import { type IsForeign, type ShapeOf, takeOptions } from '../base/options/options.js'
-import { conditions, expiry, fence, fenced, kvShapes, narrowing, read } from '../kv/option-shapes.js'
+import { conditions, fence, fenced, kvShapes, narrowing, putExpiry, read } from '../kv/option-shapes.js'
 import { toLevelError } from './errors.js'
 
 const encodings = shape({ keyEncoding: anything, valueEncoding: anything })
@@ -46,14 +46,21 @@ export const levelShapes = {
     key: anything,
     value: anything,
     sublevel: anything,
-    ...expiry,
+    ...putExpiry,
     ...conditions,
     fence,
   }),
 }
 
 /** The options that select, guard or expire keys in some call of the store. */
-const storeOptions = new Set(['prefix', 'key', 'keys', 'fence', 'guard', ...Object.keys({ ...conditions, ...expiry })])
+const storeOptions = new Set([
+  'prefix',
+  'key',
+  'keys',
+  'fence',
+  'guard',
+  ...Object.keys({ ...conditions, ...putExpiry }),
+])
 
 /** The options of abstract-level that the database supports only with one value. */
 const onlyValues = new Map<string, unknown>([

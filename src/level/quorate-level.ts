@@ -301,7 +301,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       throw new InvalidArgumentError(
         'A batch can have only one `fence`: pass it in the options of the batch, not on an operation',
       )
-    const { type, value, ttlMs, lease, ifVersion, ifRevision } = encoded
+    const { type, value, ttlMs, lease, keepExpiry, ifVersion, ifRevision } = encoded
     const isConditional = ifVersion !== undefined || ifRevision !== undefined
     // The store would refuse these under the names that they have in a condition.
     if (isConditional)
@@ -310,7 +310,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
           throw new InvalidArgumentError(`Expected \`${name}\` to be an integer of at least 0, got ${count}`)
     return {
       key,
-      operation: type === 'put' ? { put: key, value: value!, ttlMs, ...(lease && { lease }) } : { delete: key },
+      operation:
+        type === 'put' ? { put: key, value: value!, ttlMs, keepExpiry, ...(lease && { lease }) } : { delete: key },
       condition: isConditional ? { key, ...withoutUndefined({ version: ifVersion, revision: ifRevision }) } : null,
     }
   }

@@ -42,7 +42,14 @@ export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | s
   /** @internal */
   _batch(operations: readonly object[], options: PutOptions): Promise<void> {
     const { _batch } = AbstractSublevel.prototype as unknown as PrivateSublevel
-    const { ttlMs: _ttlMs, lease: _lease, ifVersion: _ifVersion, ifRevision: _ifRevision, ...others } = options
+    const {
+      ttlMs: _ttlMs,
+      lease: _lease,
+      keepExpiry: _keepExpiry,
+      ifVersion: _ifVersion,
+      ifRevision: _ifRevision,
+      ...others
+    } = options
     return _batch.call(this, operations, others)
   }
 

@@ -35,7 +35,6 @@ import {
   keysOf,
   update,
   valuesOf,
-  waitOf,
 } from '../kv/calls/kv-conveniences.js'
 import { StoreArguments } from '../kv/calls/store-arguments.js'
 import type {
@@ -210,6 +209,7 @@ checkedMethods(History.prototype)
  *   checked.
  * - When a lease is revoked or lost, each of its keys gets a delete with an unknown outcome. The expiry of a TTL is not
  *   recorded, and neither is that of a lease whose process is paused, so the checker reports such a key as lost.
+ * - A write with `keepExpiry` is refused, because the lease that it keeps is not known.
  *
  * @example
  * const history = new History()
@@ -329,6 +329,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     },
     async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {
       const options = rawOptions ?? {}
+      checkRecordable([options])
       const operation = history.begin({
         client,
         op: 'put',
@@ -394,6 +395,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
       return options?.consistency === 'stale' || options?.keysOnly ? entries : recordScan(entries)
     },
     async txn(request: TxnRequest, options?: FenceOptions & LifetimeOptions) {
+      checkRecordable([...(request.then ?? []), ...(request.else ?? [])])
       const branches = [request.then ?? [], request.else ?? []].map((steps) =>
         steps.map((step) => beginStep(step, options)),
       )
@@ -426,6 +428,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
       }
     },
     async batch(operations: readonly BatchOperation[], options?: FenceOptions & LifetimeOptions) {
+      checkRecordable(operations)
       const started = operations.map((step) => beginStep(step, options))
       try {
         const response = await kv.batch(operations, options)
@@ -440,7 +443,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    async increment(key: KeyLike, by?: number | bigint, rawOptions?: PutOptions) {
+    async increment(key: KeyLike, by?: number | bigint, rawOptions?: WriteOptions & LifetimeOptions) {
       const options = rawOptions ?? {}
       const operation = history.begin({
         client,
@@ -468,13 +471,14 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     kv: recorded,
     arguments: new StoreArguments(kv.context, { shards: 1 }),
     updates: { repeat: repeatAtOnce },
-    readState: async (key, wait) => ({ entry: await recorded.get(key, waitOf(wait)), isPermanent: undefined }),
-    inTransaction: () => {
-      throw new InvalidArgumentError('A history cannot record `keepExpiry`: pass `ttlMs` or `lease` instead')
-    },
   }
   checkedMethods(recorded)
   return recorded
+}
+
+function checkRecordable(writes: readonly object[]): void {
+  if (writes.some((write) => (write as PutOptions).keepExpiry))
+    throw new InvalidArgumentError('A history cannot record `keepExpiry`: pass `ttlMs` or `lease` instead')
 }
 
 async function repeatAtOnce({ read, attempt }: CompareAndSet): Promise<Entries> {

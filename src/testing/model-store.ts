@@ -7,14 +7,21 @@
  * 2. A key's version is the number of writes since the key was created.
  * 3. Bytes are copied on the way in and out, so no caller shares memory with the store.
  * 4. A transaction is atomic.
- * 5. A key has the expiry that its last write set, except that an increment keeps the existing expiry. All keys that
- *    share an expiry are deleted in one step. The store has no clock, so its owner decides when that happens.
+ * 5. A key has the expiry that its last write set, except that an increment, or a put with the rule `keep`, keeps the
+ *    existing expiry. All keys that share an expiry are deleted in one step. The store has no clock, so its owner
+ *    decides when that happens.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
-import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
+import {
+  conditionError,
+  expiryRequiredError,
+  fenceError,
+  notANumberError,
+  outOfRangeError,
+} from '../kv/calls/write-errors.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
-import type { WantedLifetime } from '../protocol/entries/expiry.js'
+import type { ExpiryRule, WantedLifetime } from '../protocol/entries/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../protocol/entries/transaction.js'
 import { GuardSet } from '../protocol/keys/index-guards.js'
 
@@ -215,6 +222,18 @@ export class ModelStore {
     return { version: entry.version, revision: entry.revision }
   }
 
+  /** @internal Like `write`, with a rule. It calls `lifetime` only if the key gets that expiry. */
+  put(
+    key: Uint8Array,
+    value: Uint8Array,
+    condition: ModelCondition & { readonly expiryRule?: ExpiryRule | undefined },
+    lifetime: () => ModelLifetime | undefined,
+  ): WriteResult {
+    this.#check(key, condition)
+    const before = this.#entries.get(modelKey(key))
+    return this.write(key, value, {}, lifetimeAfterPut(key, before, condition.expiryRule, lifetime))
+  }
+
   /** @internal */
   remove(key: Uint8Array, condition?: ModelCondition): DeleteResult {
     const id = modelKey(key)
@@ -271,7 +290,13 @@ export class ModelStore {
     const revision = this.#revision + 1
     const find = (id: string) => (touched.has(id) ? after.get(id) : this.#entries.get(id))
     let resultBytes = 0
-    const run = ({ kind, key, value, lifetime }: Transaction['branches'][0][number]): TxnOperationResult => {
+    const run = ({
+      kind,
+      key,
+      value,
+      lifetime: wanted,
+      expiryRule,
+    }: Transaction['branches'][0][number]): TxnOperationResult => {
       const id = modelKey(key)
       const before = find(id)
       if (kind === StepKind.get) {
@@ -284,7 +309,8 @@ export class ModelStore {
         return { deleted: before !== undefined, revision }
       }
       const version = (before?.version ?? 0) + 1
-      after.set(id, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime: lifetimeOf?.(lifetime) })
+      const lifetime = lifetimeAfterPut(key, before, expiryRule, () => lifetimeOf?.(wanted))
+      after.set(id, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime })
       return { version, revision }
     }
     const results = branches[succeeded ? 0 : 1].map(run)
@@ -349,6 +375,16 @@ export class ModelStore {
 
 function toKeyValue(key: string, entry: Entry): KeyValue {
   return { key: keyBytes(key), value: entry.value.slice(), version: entry.version, revision: entry.revision }
+}
+
+function lifetimeAfterPut(
+  key: Uint8Array,
+  before: Entry | undefined,
+  rule: ExpiryRule | undefined,
+  wanted: () => ModelLifetime | undefined,
+): ModelLifetime | undefined {
+  if (rule === 'refuse' && before?.lifetime !== undefined) throw expiryRequiredError(key)
+  return rule === 'keep' && before !== undefined ? before.lifetime : wanted()
 }
 
 const absent = { version: 0, revision: 0 }

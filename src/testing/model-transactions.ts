@@ -63,7 +63,12 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
   let turn: Turn | undefined
   return {
     start: () => null,
-    read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
+    read: (key) =>
+      call('read', remaining(), () => ({
+        entry: store.read(key),
+        isPermanent: store.endsMs(key) === Number.POSITIVE_INFINITY,
+        ...now(),
+      })),
     scan: (range, onPage) => {
       onPage(now())
       return ranges.scan(copyScanOptions({ ...range, ...remaining() }))

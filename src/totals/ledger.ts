@@ -73,7 +73,7 @@ export class Ledger {
     const key = recordKeyOf(this.#definition)
     const record = { ...this.record, ...fields, write: randomId(runtime) }
     const value = Buffer.from(JSON.stringify(record))
-    const then = [{ put: key, value }, ...operations]
+    const then = [{ put: key, value, ttlMs: Number.POSITIVE_INFINITY }, ...operations]
     const request = { if: [{ key, value: this.#stored }], then, else: [{ get: key }] }
     const { succeeded, results } = await this.patiently((wait) => kv.txn(request, wait))
     // An earlier attempt may have succeeded without a reply.

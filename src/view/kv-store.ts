@@ -50,7 +50,6 @@ import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot } from '../kv/snapshots/open-snapshot.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
 import { runCountedTransaction } from '../kv/transactions/run-transaction.js'
-import { runUpdate } from '../kv/transactions/run-update.js'
 import { withQueueLength } from '../protocol/keys/lock-entries.js'
 import { clear } from './clear.js'
 import type { ClearOptions, Store } from './store.js'
@@ -70,12 +69,6 @@ export class KvStore implements Store {
       arguments: this.#arguments,
       updates: new UpdateOrder(backend, { sharesCommits: true }),
       touches: new UpdateOrder(backend, { sharesCommits: false }),
-      readState: async (key, wait) => {
-        const bytes = this.#arguments.key(key)
-        const result = await backend.read(bytes, wait)
-        return { entry: toKeyValue(bytes, result), isPermanent: result?.isPermanent }
-      },
-      inTransaction: (keys, change, options) => runUpdate(backend, keys, change, options),
     }
   }
 
@@ -156,9 +149,9 @@ export class KvStore implements Store {
   async increment(
     key: KeyLike,
     by?: number | bigint,
-    rawOptions?: PutOptions,
+    rawOptions?: WriteOptions & LifetimeOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = checkOptions(kvShapes.put, rawOptions)
+    const options = checkOptions(kvShapes.increment, rawOptions)
     const { version, revision, body } = await this.#backend.write(this.#arguments.increment(key, by, options), options)
     return { version, revision, value: BigInt(asBuffer(body!).toString('latin1')) }
   }

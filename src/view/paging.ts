@@ -47,6 +47,7 @@ export function readViewPage<Value, Key>(
   source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
   format: ViewFormat<Value, Key>,
   options: Selection<Key> & Bounds,
+  decoder?: Pick<ViewFormat<Value, Key>, 'decode'>,
 ): Promise<Page<ViewEntry<Value, Key>>> {
   const { cursor: _, onUnreadable: _report, ...scanOptions } = format.withPrefix(options)
   const range = rangeOf(scanOptions)
@@ -61,7 +62,7 @@ export function readViewPage<Value, Key>(
         yield [toLatin1(entry.key), entry]
     },
   }
-  return readPage(listing, format, options)
+  return readPage(listing, format, options, decoder)
 }
 
 export async function readPage<Value, Key>(

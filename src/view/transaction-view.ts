@@ -8,7 +8,7 @@ import { toBytes, toLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { checkOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
-import type { KeyLike, KeyValue, LifetimeOptions } from '../kv/kv.js'
+import type { KeyLike, KeyValue, LifetimeOptions, PutExpiryOptions } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
 import type { TransactionScanOptions } from '../kv/transaction.js'
 import type { BufferedTransaction } from '../kv/transactions/buffered-transaction.js'
@@ -69,14 +69,15 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
 
   async page(options?: PageOptions<Key>): Promise<Page<ViewEntry<Value, Key>>> {
     scanning.add(this.#attempt)
-    return readViewPage(this.#attempt, this.#format, checkOptions(kvShapes.transactionPage, options))
+    const decode = (entry: KeyValue) => this.#format.decode(this.#attempt.show(entry))
+    return readViewPage(this.#attempt.hidden, this.#format, checkOptions(kvShapes.transactionPage, options), { decode })
   }
 
   #scanOptions(options?: TransactionViewScanOptions<Key>): TransactionScanOptions {
     return this.#format.withPrefix(checkOptions(kvShapes.transactionViewScan, options))
   }
 
-  put(key: Key, value: Input, options?: LifetimeOptions): void {
+  put(key: Key, value: Input, options?: PutExpiryOptions): void {
     const own = this.#keyToWrite(key)
     const { bytes, checkUpdate } = this.#format.prepare(value)
     if (checkUpdate !== undefined) this.#checkIfRead(toLatin1(toBytes(own)), checkUpdate)

@@ -4,6 +4,7 @@ import type { ClearOptions } from '../kv/extended-kv.js'
 import type {
   KeyValue,
   LifetimeOptions,
+  PutExpiryOptions,
   ReadOptions,
   ScanOptions,
   ValueLike,
@@ -141,7 +142,7 @@ export type ViewEvent<Value, Key = string> =
 
 /** An operation of a view's `batch`. */
 export type ViewOperation<Value, Key = string> =
-  ({ readonly put: Key; readonly value: Value } & LifetimeOptions) | { readonly delete: Key }
+  ({ readonly put: Key; readonly value: Value } & PutExpiryOptions) | { readonly delete: Key }
 
 /** The new values for a view's `updateMany`, one per key. Null deletes the key, and undefined leaves it unchanged. */
 export type ViewChanges<Value> = readonly (Value | null | undefined)[]
@@ -292,7 +293,7 @@ export interface TransactionView<Value, Key = string, Indexes = unknown, Input =
   /** Like `view.page`: reads one page of the view, or of a range within it. */
   page(options?: PageOptions<Key> & UnreadableOptions<Key>): Promise<Page<ViewEntry<Value, Key>>>
   /** Like `tx.put`: encodes the value now, and writes it when the transaction commits. */
-  put(key: Key, value: Input, options?: LifetimeOptions): void
+  put(key: Key, value: Input, options?: PutExpiryOptions): void
   /** Like `tx.delete`: deletes a key of the view when the transaction commits. */
   delete(key: Key): void
   /** Like `tx.increment`, for a view whose values are integers. */

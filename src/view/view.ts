@@ -86,7 +86,7 @@ import { decodedWatch } from './view-watch.js'
 export type * from './mirror/types.js'
 export type * from './types.js'
 
-type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value } & LifetimeOptions
+type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value }
 
 const readCalls = ['get', 'getMany', 'ttlMs', 'scan', 'keys', 'values', 'count', 'page'] as const
 
@@ -567,7 +567,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   async increment(
     key: Key,
     by?: number | bigint,
-    options?: PutOptions,
+    options?: WriteOptions & LifetimeOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
     this.#format.checkCounter('increment')
     return this.#writes.increment(this.#format.keyOf(key), by, options)

@@ -58,6 +58,14 @@ describe('npx quorate', () => {
       expect(read).to.deep.equal({ code: 0, out: '{"n":1}\n', error: '' })
       expect(JSON.parse(json.out)).to.include({ key: 'users/ada', value: '{"n":1}', version: 1 })
       expect(none).to.deep.equal({ code: 1, out: '', error: '' })
+
+      await node.kv.put('code', '1', { ttlMs: 3_600_000 })
+      expect((await ask('put', 'code', '2', '--if-version', '1')).error).to.match(/--keep-expiry.*EXPIRY_REQUIRED/)
+      expect(await ask('put', 'code', '2', '--if-version', '1', '--keep-expiry')).to.include({ code: 0 })
+      expect(await node.kv.ttlMs('code')).to.be.at.most(3_600_000)
+      expect(await ask('put', 'code', '3', '--if-version', '2', '--ttl-ms', 'Infinity')).to.include({ code: 0 })
+      expect(await node.kv.ttlMs('code')).to.equal(Number.POSITIVE_INFINITY)
+      await node.kv.delete('code')
       let status = none
       const untilStatus = (flags: string[], holds: () => boolean) => {
         const check = async () => {

@@ -1,12 +1,18 @@
-/** Tests jobs, queues and indexed views in a cluster of two members: this build, and a real build of the last release. */
+/**
+ * Tests jobs, queues, indexed views and the expiry rules of puts in a cluster of two members: this build, and a real
+ * build of the last release.
+ */
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
+import { defaultLimits } from '../../src/protocol/limits.js'
 import { writeTownsJob } from '../mapreduce/support/towns-job.js'
 import { failureOf, until } from '../support/conditions.js'
 import { freePorts } from '../support/directories.js'
+import { declareDerivedWrites } from '../support/kv-suite/derived-writes.js'
+import { kvSuite } from '../support/kv-suite/kv-suite.js'
 import { type Build, currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { usualThreadMode } from '../support/thread-mode.js'
 
@@ -34,6 +40,32 @@ describe('a member of this build beside one of the last release', () => {
   after(async () => {
     await Promise.all(members.map(({ node }) => node.close()))
     await rm(directory, { recursive: true, force: true })
+  })
+
+  kvSuite({
+    describe,
+    it,
+    name: 'this build, which applies the expiry rules in the client',
+    manifest: { manyClients: false, cut: false, store: true },
+    create: () => ({ kv: members[0]!.node.kv, ...defaultLimits }),
+    parts: [declareDerivedWrites],
+  })
+
+  it('refuses a conditional put if the key gets an expiry between the check and the write', async () => {
+    const [{ kv }, { kv: other }] = members.map(({ node }) => node) as [Node, Node]
+    await kv.put('raced', 'permanent')
+    const { backend } = kv
+    const { read } = backend
+    backend.read = async (...args) => {
+      backend.read = read
+      const found = await backend.read(...args)
+      await other.delete('raced')
+      await other.put('raced', 'expiring', { ttlMs: 3_600_000 })
+      return found
+    }
+    expect(await failureOf(kv.put('raced', 'new', { ifVersion: 1 }))).to.include({ code: 'EXPIRY_REQUIRED' })
+    await other.put('raced', 'as before', { ifVersion: 1 })
+    expect(await kv.ttlMs('raced')).to.equal(Number.POSITIVE_INFINITY)
   })
 
   for (const [at, role] of ['this build', 'the last release'].entries()) {

@@ -32,8 +32,13 @@ describe('an atomic batch of quorate/level over several shards', () => {
       expect(await causeOf(db.batch(puts('3'), { fence: { ...fence, revision: 0 } }))).to.include({ code: 'FENCED' })
       expect(await db.values().all()).to.deep.equal(written)
 
+      const changeH = [...puts('1').slice(1, -1), { type: 'put' as const, key: 'h', value: '1', ifVersion: 1 }]
+      expect(await causeOf(db.batch(changeH))).to.include({ code: 'EXPIRY_REQUIRED' })
+      await db.batch(changeH, { keepExpiry: true })
+      expect(await kv.ttlMs('level/h')).to.be.within(1, 60_000)
+
       const lease = kv.lease({ ttlMs: 60_000 })
-      await db.batch(withCondition(1), { fence, lease })
+      await db.batch(withCondition(2), { fence, lease })
       expect(await db.values().all()).to.deep.equal(Array(7).fill('3'))
       await lease.revoke()
       expect(await db.keys().all()).to.deep.equal([])

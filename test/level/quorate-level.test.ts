@@ -274,7 +274,7 @@ describe('a database of quorate/level', () => {
     expect(await kv.ttlMs('{level}a')).to.be.within(1, 60_500)
     const both = [
       { type: 'put', key: 'b', value: '1', ifVersion: 0, ttlMs: 30_000 },
-      { type: 'put', key: 'a', value: '2', ifVersion: 1 },
+      { type: 'put', key: 'a', value: '2', ifVersion: 1, ttlMs: Number.POSITIVE_INFINITY },
     ] as const
     await db.batch([...both])
     expect(await kv.ttlMs('{level}b')).to.be.within(0, 30_000)

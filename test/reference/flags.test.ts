@@ -29,7 +29,7 @@ const onBoth = (line: string, printed: RegExp): Case[] => [
 const cases: readonly Case[] = [
   [`status --json ${cluster}`, /"problems":\[\]/],
   ...onBoth('get shop/a --parts --json', /"value":"tea"/),
-  ...onBoth('put NEW milk --parts --ttl-ms 315360000000 --if-version 0 --json', /"version":1/),
+  ...onBoth('put NEW milk --parts --ttl-ms 315360000000 --keep-expiry --if-version 0 --json', /"version":1/),
   ...onBoth('delete other --parts', /^deleted/),
   ...onBoth('scan shop/ --parts --limit 1 --reverse --keys --json', /^"shop\/b"\n$/),
   ['watch shop/ --parts --json --seeds SEED --transport tcp.mjs', /"key":"shop\/b"/],

@@ -3,6 +3,7 @@
  *
  * Invariant: after `stop`, every lease ends: it is revoked if its process lives, and expires otherwise.
  */
+import { permanent } from '../../../src/kv/calls/update-rules.js'
 import type { KV, Lease, LifetimeOptions } from '../../../src/kv/kv.js'
 import type { PlannedOperation } from '../planned-events.js'
 import type { SimulatedProcess } from '../world.js'
@@ -18,7 +19,7 @@ export class ProcessLeases {
 
   /** Returns the options that give a key its planned lifetime. */
   optionsFor({ kind, ttlMs }: PlannedOperation['lifetime'], kv: KV, process: SimulatedProcess): LifetimeOptions {
-    if (kind === 'for-ever') return {}
+    if (kind === 'for-ever') return permanent
     // A paused process can get here after `stop`, when a new lease would never be revoked.
     if (kind === 'limited' || this.#isStopped) return { ttlMs }
     let lease = this.#leases.get(process)

@@ -6,6 +6,7 @@
  * 1. Every put writes a unique value, so any value in a read or in the log can be traced to one operation.
  * 2. If an operation's process dies, the outcome of the operation remains unknown.
  */
+
 import {
   ClosedError,
   ConditionFailedError,
@@ -15,6 +16,7 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { LeaseHandle } from '../../../src/kv/calls/lease-handle.js'
+import { permanent } from '../../../src/kv/calls/update-rules.js'
 import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/protocol/keys/sharding.js'
 import { JoinedError } from '../../../src/shard/client/operations.js'
@@ -153,7 +155,7 @@ export class NodeWorkload {
     const ifVersion = condition === 'none' ? {} : { ifVersion: condition === 'absent' ? 0 : (versions.get(key) ?? 0) }
     const isPut = op === 'put' || op === 'getOrPut' || op === 'txn' || op === 'batch'
     const expiry =
-      isPut && operation.lifetime.kind !== 'for-ever' ? await this.#expiryOptions(operation, kv, process) : {}
+      isPut && operation.lifetime.kind !== 'for-ever' ? await this.#expiryOptions(operation, kv, process) : permanent
     try {
       switch (op) {
         case 'get': {

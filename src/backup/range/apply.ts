@@ -19,7 +19,8 @@ import { type Outcome, outcomeOf, type Write } from './plan.js'
 const keysPerStep = 250
 
 /** A key that has expired since the comparison gets the shortest TTL. */
-const ttlOf = (expiry: number | null, ageMs: number) => (expiry === null ? undefined : Math.max(expiry - ageMs, 1))
+const ttlOf = (expiry: number | null, ageMs: number) =>
+  expiry === null ? Number.POSITIVE_INFINITY : Math.max(expiry - ageMs, 1)
 
 export async function writePlain(
   kv: ExtendedKV,

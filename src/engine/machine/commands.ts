@@ -29,6 +29,7 @@ import {
   StepKind,
   type Transaction,
 } from '../../protocol/entries/transaction.js'
+import { keepExpiry } from '../../protocol/keys/footprint.js'
 import { invariant } from '../../raft/invariant.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { ExpiryIndex } from './expiry-index.js'
@@ -146,12 +147,14 @@ export class Commands {
 
   #put(shard: ShardState, command: CommandInBatch, name: string, slot: Slot): CommandResult {
     const before = slot.record as ValueRecord | null
-    const refusal = this.#writer.attachRefusal(shard, command, before)
+    if (command.expiryRule === 'refuse' && before?.expiry !== undefined) return expiringResult(command.key)
+    const isKept = command.expiryRule === 'keep' && before !== null
+    const refusal = isKept ? null : this.#writer.attachRefusal(shard, command, before)
     if (refusal !== null) return refusal
     const version = (before?.version ?? 0) + 1
     const revision = incrementRevision(shard)
     const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
-    const expiry = this.#writer.resolveExpiry(shard, name, command.lifetime)
+    const expiry = isKept ? before.expiry : this.#writer.resolveExpiry(shard, name, command.lifetime)
     this.#writer.write(shard, slot, new ValueRecord(version, revision, value, expiry), revision)
     return { status: CommandStatus.ok, version, revision }
   }
@@ -189,7 +192,8 @@ export class Commands {
     }
     const outcome = runTransaction(transaction, { revision: shard.revision, read })
     if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
-    const { writes, body } = outcome
+    const { writes, body, expiringKey } = outcome
+    if (expiringKey !== undefined) return expiringResult(expiringKey)
     const bytes = body?.length ?? 0
     if (this.#bodyBytes > 0 && this.#bodyBytes + bytes > maxBodyBytes) return retryResult
     if (writes.size === 0) return { status: CommandStatus.ok, version: 0, revision: shard.revision, body }
@@ -197,10 +201,10 @@ export class Commands {
     const refusal = this.#writer.transactionLeaseRefusal(shard, writes)
     if (refusal !== null) return refusal
     const revision = incrementRevision(shard)
-    for (const [key, stored] of writes) {
-      const record =
-        stored &&
-        new ValueRecord(stored.version, revision, stored.value, this.#writer.resolveExpiry(shard, key, stored.lifetime))
+    for (const [key, written] of writes) {
+      const lifetime = written?.lifetime
+      const expiry = lifetime === keepExpiry ? read(key)!.expiry : this.#writer.resolveExpiry(shard, key, lifetime)
+      const record = written && new ValueRecord(written.version, revision, written.value, expiry)
       this.#writer.write(shard, slots.get(key)!, record, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision, body }
@@ -230,6 +234,11 @@ export class Commands {
 export function meetsConditions({ ifVersion, ifRevision }: CommandInBatch, current: ValueRecord | null): boolean {
   if (ifVersion !== undefined && ifVersion !== (current?.version ?? 0)) return false
   return ifRevision === undefined || ifRevision === (current?.revision ?? 0)
+}
+
+/** The key is copied, because it is a view of the log entry. */
+function expiringResult(key: Uint8Array): CommandResult {
+  return { status: CommandStatus.expiring, version: 0, revision: 0, body: new Uint8Array(key) }
 }
 
 /** Returns the result of a command that was refused because of a key's current record. */

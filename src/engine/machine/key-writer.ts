@@ -140,10 +140,7 @@ export class KeyWriter {
 
   writesLeaseRefusal(shard: ShardState, writes: readonly KeyWrite[]): CommandResult | null {
     if (!writes.some(({ expiry }) => typeof expiry === 'object')) return null
-    const changed = writes.flatMap(({ name, expiry }) =>
-      expiry === keepExpiry ? [] : [[name, { lifetime: expiry }] as const],
-    )
-    return this.transactionLeaseRefusal(shard, new Map(changed))
+    return this.transactionLeaseRefusal(shard, new Map(writes.map(({ name, expiry }) => [name, { lifetime: expiry }])))
   }
 
   /** Returns a failure if a transaction's keys cannot be attached to their leases, and otherwise null. */
@@ -159,7 +156,8 @@ export class KeyWriter {
       addedKeys.set(id, (addedKeys.get(id) ?? 0) + 1)
     }
     if (addedKeys.size === 0) return null
-    for (const key of writes.keys()) {
+    for (const [key, written] of writes) {
+      if (written?.lifetime === keepExpiry) continue
       const before = this.#values.get(key)?.expiry
       if (typeof before === 'string' && addedKeys.has(before)) addedKeys.set(before, addedKeys.get(before)! - 1)
     }

@@ -29,9 +29,11 @@ export class PageContent {
   #bytes = 0
   #readBytes = 0
   #last: string | null = null
+  #isPermanent: boolean
 
   constructor(request: ScanRequest) {
     this.#request = request
+    this.#isPermanent = request.asksExpiry === true && this.needsRecords
   }
 
   get isEmpty(): boolean {
@@ -63,6 +65,7 @@ export class PageContent {
     if (record instanceof Uint8Array) this.#readBytes += record.length
     if (!this.needsRecords) return
     const fields = record instanceof Uint8Array ? readValueFields(record) : (record as ValueRecord)
+    if (fields.expiry !== undefined) this.#isPermanent = false
     this.#writer ??= takeWriter()
     const writer = this.#writer.varint(name.length).latin1(name).varint(fields.version).varint(fields.revision)
     if (this.#request.form === ScanForm.keys) return void writer.varint(0)
@@ -75,7 +78,13 @@ export class PageContent {
 
   page(hasMore: boolean): EncodedPage {
     const last = this.#last === null ? null : fromLatin1(this.#last)
-    return { count: this.#count, last, more: hasMore, takeEntries: () => this.#takeEntries() }
+    return {
+      count: this.#count,
+      last,
+      more: hasMore,
+      isPermanent: this.#isPermanent,
+      takeEntries: () => this.#takeEntries(),
+    }
   }
 
   #takeEntries(): Uint8Array {

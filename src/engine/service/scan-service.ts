@@ -69,10 +69,10 @@ export class ScanService {
   /** Checks a request, and reduces its page to this node's limits. */
   limited(request: ScanRequest): ScanRequest {
     this.#context.gate.validateShards(request.shards ?? [])
-    const { gte, lt, reverse, form, shards } = request
+    const { gte, lt, reverse, form, shards, asksExpiry } = request
     const maxEntries = Math.min(request.maxEntries, this.#context.limits.maxPageEntries)
     const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
-    return { gte, lt, reverse, form, maxEntries, maxBytes, shards }
+    return { gte, lt, reverse, form, maxEntries, maxBytes, shards, asksExpiry }
   }
 
   /** Runs another read of a page under the same limit. */

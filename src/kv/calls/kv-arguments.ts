@@ -22,7 +22,9 @@ import { pendingLimits, type WriteLimits } from '../../protocol/limits.js'
 import type {
   BatchOperation,
   Compare,
+  DeleteOperation,
   Fence,
+  GetOperation,
   KeyLike,
   KV,
   LifetimeOptions,
@@ -34,6 +36,7 @@ import type {
 import { kvShapes } from '../option-shapes.js'
 import { copyBytes, leastBytesOf } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'
+import { comparedKeys, expiryRuleOf, namesExpiry } from './update-rules.js'
 
 export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array {
   if (leastBytesOf(key) > maxKeyBytes) throw tooLarge('key', key, maxKeyBytes)
@@ -181,14 +184,17 @@ export function transactionOf(
   const { if: compares = [], then = [], else: otherwise = [] } = request
   const count = listOf(compares, 'if').length + listOf(then, 'then').length + listOf(otherwise, 'else').length
   const counted = counterOf(count, limits)
-  const transaction: Transaction = {
-    wantsResults: true,
-    compares: compares.map((compare) => counted(conditionOf(compare, limits))),
-    branches: [
-      then.map((operation) => counted(stepOf(operation, limits, defaults))),
-      otherwise.map((operation) => counted(stepOf(operation, limits, defaults))),
-    ],
+  const conditions = compares.map((compare) => counted(conditionOf(compare, limits)))
+  const stepsOf = (operations: readonly TxnOperation[], branch: 'then' | 'else') => {
+    let compared: Set<string> | undefined
+    const isCompared = (key: Uint8Array) => {
+      compared ??= comparedKeys(conditions, branch)
+      return compared.size > 0 && compared.has(toLatin1(key))
+    }
+    return operations.map((operation) => counted(stepOf(operation, limits, defaults, isCompared)))
   }
+  const branches = [stepsOf(then, 'then'), stepsOf(otherwise, 'else')] as const
+  const transaction: Transaction = { wantsResults: true, compares: conditions, branches }
   return { shard: shardOfTransaction(transaction, shards), transaction }
 }
 
@@ -243,31 +249,42 @@ function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
   return { key, version, revision, value: value === undefined ? undefined : valueBytes(value, limits), isAbsent }
 }
 
-function stepOf(operation: TxnOperation, limits: WriteLimits, defaults: LifetimeOptions): Step {
+function stepOf(
+  operation: TxnOperation,
+  limits: WriteLimits,
+  defaults: LifetimeOptions,
+  isCompared?: (key: Uint8Array) => boolean,
+): Step {
   checkPart<object>(kvShapes.operation, operation, 'an operation')
   const {
     get,
     put,
     delete: remove,
     value,
-  } = operation as { get?: KeyLike; put?: KeyLike; delete?: KeyLike; value?: ValueLike }
+    keepExpiry,
+  } = operation as Partial<GetOperation & PutOperation & DeleteOperation>
   if ([get, put, remove].filter((key) => key !== undefined).length !== 1) {
     throw new InvalidArgumentError(
       'Expected an operation to have exactly one of `get`, `put` or `delete`, with the key as its value',
     )
   }
-  const expiry = expiryOf(expirySourceOf(operation as Partial<PutOperation>, defaults))
-  if (put !== undefined)
-    return {
-      kind: StepKind.put,
-      key: keyBytes(put, limits),
-      value: valueBytes(value as ValueLike, limits),
-      lifetime: expiry,
-    }
-  if (value !== undefined || expiry !== undefined)
-    throw new InvalidArgumentError('Only a `put` operation can have `value`, `ttlMs` or `lease`')
-  if (get !== undefined) return { kind: StepKind.get, key: keyBytes(get, limits), value: null, lifetime: expiry }
-  return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime: expiry }
+  const source = expirySourceOf(operation as Partial<PutOperation>, defaults)
+  const lifetime = expiryOf(source)
+  if (put !== undefined) {
+    const key = keyBytes(put, limits)
+    const expiryRule = expiryRuleOf({ keepExpiry }, !namesExpiry(source) && isCompared?.(key) === true)
+    return { kind: StepKind.put, key, value: valueBytes(value as ValueLike, limits), lifetime, expiryRule }
+  }
+  if (value !== undefined || lifetime !== undefined || keepExpiry)
+    throw new InvalidArgumentError('Only a `put` operation can have `value`, `ttlMs`, `lease` or `keepExpiry`')
+  const kind = get === undefined ? StepKind.delete : StepKind.get
+  return {
+    kind,
+    key: keyBytes((get === undefined ? remove : get) as KeyLike, limits),
+    value: null,
+    lifetime,
+    expiryRule: undefined,
+  }
 }
 
 /** Returns the shard of a transaction. Throws if its keys span several shards. */

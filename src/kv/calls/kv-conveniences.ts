@@ -21,6 +21,7 @@ import type {
   KV,
   LifetimeOptions,
   ManyUpdater,
+  PutExpiryOptions,
   TxnOperationResult,
   UpdateOptions,
   Updater,
@@ -32,7 +33,7 @@ import { kvShapes } from '../option-shapes.js'
 import { copy, copyBytes, leastBytesOf } from './copies.js'
 import { BatchSize } from './kv-arguments.js'
 import type { StoreArguments } from './store-arguments.js'
-import { checkPermanent, namesExpiry, rememberValue } from './update-rules.js'
+import { rememberValue } from './update-rules.js'
 
 /** What the composed calls need from their store. */
 export interface ConvenienceOptions {
@@ -40,13 +41,6 @@ export interface ConvenienceOptions {
   /** An invalid call fails before anything is sent, regardless of the key's current value. */
   readonly arguments: StoreArguments
   readonly updates: Repeater
-  /** Like `kv.get`, but may also tell that the key is permanent, which saves a request for its time to live. */
-  readonly readState: (
-    key: KeyLike,
-    options: WaitOptions,
-  ) => Promise<{ readonly entry: KeyValue | undefined; readonly isPermanent: boolean | undefined }>
-  /** Runs an update as a transaction, which `keepExpiry` needs. */
-  readonly inTransaction: (keys: readonly KeyLike[], change: Change, options: UpdateOptions) => Promise<Entries>
 }
 
 export type Entries = (KeyValue | undefined)[]
@@ -63,7 +57,7 @@ export interface CompareAndSet {
   readonly read: () => Promise<Entries>
   readonly attempt: (current: Entries) => Promise<WriteOutcome<Entries, Entries>>
   /** What is needed to run it in a shared commit of its one key. Without this, it always commits alone. */
-  readonly shared?: { readonly change: Change; readonly expiry: LifetimeOptions }
+  readonly shared?: { readonly change: Change; readonly expiry: PutExpiryOptions }
 }
 
 /** Repeats a compare-and-set until it succeeds, and decides when each attempt runs (order/update-order.ts). */
@@ -119,12 +113,14 @@ export type WriteOutcome<State, Result> = { readonly done: Result } | { readonly
 export function splitExpiry({
   ttlMs,
   lease,
+  keepExpiry,
   signal,
   timeoutMs,
   fence,
-}: UpdateOptions): [LifetimeOptions, FenceOptions] {
+}: UpdateOptions): [PutExpiryOptions, FenceOptions] {
+  const lifetime = lease === undefined ? { ttlMs } : { ttlMs, lease }
   return [
-    lease === undefined ? { ttlMs } : { ttlMs, lease },
+    keepExpiry ? { ...lifetime, keepExpiry } : lifetime,
     fence === undefined ? { signal, timeoutMs } : withCopiedFence({ signal, timeoutMs, fence }),
   ]
 }
@@ -194,20 +190,12 @@ export async function update(
   const keys = [keyCopy]
   store.arguments.txn({ then: [{ put: keyCopy, value: '', ...expiry }] }, options)
   const change = changeOfOne(updater)
-  if (checked.keepExpiry)
-    return (await store.inTransaction(keys, change, { ...next(), ...expiry, keepExpiry: true }))[0]
-  let permanent: KeyValue | undefined
-  const read = async () => {
-    const { entry, isPermanent } = await store.readState(keyCopy, next())
-    if (isPermanent) permanent = entry
-    return [entry]
-  }
+  const read = async () => [await kv.get(keyCopy, waitOf(next()))]
   const attempt = async (current: Entries): Promise<WriteOutcome<Entries, Entries>> => {
     const condition = { key: keyCopy, revision: current[0]?.revision ?? 0 }
     const values = await resultOf(kv.context, change(current), next)
     const [value] = values
     if (value === undefined) return { done: current }
-    if (!namesExpiry(expiry) && current[0] !== permanent) await checkAllPermanent(store, keys, current, values, next)
     const operation = value === null ? { delete: keyCopy } : { put: keyCopy, value, ...expiry }
     const outcome = await tryWrite(kv, condition, operation, next)
     if (!('done' in outcome)) return { current: [outcome.current] }
@@ -250,25 +238,6 @@ export function changeOfOne(updater: Updater): Change {
         value === null && current === undefined ? undefined : value,
       ]) as ReturnType<ManyUpdater>,
   )
-}
-
-/**
- * Throws InvalidArgumentError if a write would make an expiring key permanent. The expiries are read after the entries
- * and before the compare-and-set, so they belong to those entries if it succeeds.
- */
-export async function checkAllPermanent(
-  { kv, readState }: ConvenienceOptions,
-  keys: readonly KeyLike[],
-  current: Entries,
-  values: NewValues,
-  next: () => WaitOptions,
-): Promise<void> {
-  const replaced = keys.filter((_, at) => current[at] !== undefined && values[at] != null)
-  const check = async (key: KeyLike) => {
-    // Reads share requests, unlike the calls of `ttlMs`.
-    if (!(await readState(key, next())).isPermanent) checkPermanent(key, await kv.ttlMs(key, waitOf(next())))
-  }
-  await Promise.all(replaced.map(check))
 }
 
 /** Returns the entries that the keys have after an update. `resultOfPut` returns the result of the put at a position. */

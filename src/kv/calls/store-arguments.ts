@@ -5,7 +5,7 @@
  * Invariant: the number of shards is read for each call, because it may change when a node joins its cluster.
  */
 import { type CommandFence, CommandType } from '../../protocol/entries/command.js'
-import type { WantedLifetime } from '../../protocol/entries/expiry.js'
+import type { ExpiryRule, WantedLifetime } from '../../protocol/entries/expiry.js'
 import { encodeInteger } from '../../protocol/entries/integer.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
@@ -38,6 +38,7 @@ import {
 } from './kv-arguments.js'
 import type { LeaseHandle } from './lease-handle.js'
 import { keyRange, rangeOf } from './ranges.js'
+import { dependsOnKey, expiryRuleOf } from './update-rules.js'
 
 interface Checked {
   readonly shard: number
@@ -54,6 +55,7 @@ export interface CheckedWrite extends Checked {
   readonly ifVersion: number | undefined
   readonly ifRevision: number | undefined
   readonly lifetime: WantedLifetime
+  readonly expiryRule: ExpiryRule | undefined
 }
 
 /** A valid `txn` or `batch`. */
@@ -92,7 +94,7 @@ export class StoreArguments {
     return this.#write(CommandType.delete, key, null, options)
   }
 
-  increment(key: KeyLike, by: number | bigint | undefined, options: PutOptions): CheckedWrite {
+  increment(key: KeyLike, by: number | bigint | undefined, options: WriteOptions & LifetimeOptions): CheckedWrite {
     return this.#write(CommandType.increment, key, encodeInteger(incrementBy(by)), options)
   }
 
@@ -103,7 +105,9 @@ export class StoreArguments {
     this.checkConditions(options)
     const { ifVersion, ifRevision } = options
     const shard = shardOf(key, this.#sharding.shards)
-    return { type, shard, key, value, ifVersion, ifRevision, fence: this.fence(options, shard), lifetime, leases }
+    const fence = this.fence(options, shard)
+    const expiryRule = type === CommandType.put ? expiryRuleOf(options, dependsOnKey(options)) : undefined
+    return { type, shard, key, value, ifVersion, ifRevision, fence, lifetime, expiryRule, leases }
   }
 
   checkConditions({ ifVersion, ifRevision }: WriteOptions): void {

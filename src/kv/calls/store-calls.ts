@@ -27,7 +27,6 @@ import {
   type CompareAndSet,
   type ConvenienceOptions,
   changeOfMany,
-  checkAllPermanent,
   type Entries,
   entriesAfter,
   type Repeater,
@@ -36,7 +35,7 @@ import {
   stepOptions,
   update,
 } from './kv-conveniences.js'
-import { checkTouchOptions, namesExpiry } from './update-rules.js'
+import { checkTouchOptions } from './update-rules.js'
 
 export interface StoreCallOptions extends ConvenienceOptions {
   /** It is separate from `updates`, and shares no commits, so that `touch` waits for no function of the application. */
@@ -82,14 +81,12 @@ export async function updateMany(
     options,
   )
   const change = changeOfMany(updater, kv)
-  if (checked.keepExpiry) return store.inTransaction(keyCopies, change, { ...next(), ...expiry, keepExpiry: true })
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   const read = async () => (await kv.txn({ then: gets }, next())).results as Entries
   const attempt: CompareAndSet['attempt'] = async (current) => {
     const values = await resultOf(kv.context, change(current), next)
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return { done: current }
-    if (!namesExpiry(expiry)) await checkAllPermanent(store, keyCopies, current, values, next)
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
       return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ...expiry }

@@ -4,7 +4,7 @@
  * version and revision of the key, which are 0 if it is absent.
  */
 
-import { ConditionFailedError } from '../../base/errors.js'
+import { ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
 import type { PartialOptions } from '../../base/options/option-kinds.js'
 import { printableKey } from '../../base/printable.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
@@ -26,6 +26,14 @@ export function fenceError(
 ): ConditionFailedError {
   const message = `Expected the fence ${printableKey(key)} to have revision ${expected}, but it has revision ${revision}. If it is the guard of a lock or a queue job, the caller no longer holds that lock or job`
   return new ConditionFailedError(message, version, revision, { code: 'FENCED', key })
+}
+
+/** The error of a write that is derived from an expiring key, and says nothing about the expiry. */
+export function expiryRequiredError(key: Uint8Array): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `The key ${printableKey(key)} expires, so a write that depends on its current state must say what becomes of the expiry: pass \`keepExpiry: true\`, a new \`ttlMs\` or \`lease\`, or \`ttlMs: Infinity\` to make the key permanent`,
+    'EXPIRY_REQUIRED',
+  )
 }
 
 export function notANumberError(key: Uint8Array, { version, revision }: WriteResult): ConditionFailedError {

@@ -9,7 +9,7 @@
 import { inBackground } from '../../base/background.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Footprint, type Ticket, withoutSums } from '../../protocol/keys/footprint.js'
+import { type Footprint, keepExpiry, type Ticket, withoutSums } from '../../protocol/keys/footprint.js'
 import type { AttemptFootprint, KeyState } from '../transactions/backend.js'
 import { KeyOrder } from './key-order.js'
 
@@ -39,10 +39,11 @@ export class Round {
 
   /** Shows a call's writes to the later calls. A key that nobody has read is assumed to be new. */
   add(footprint: AttemptFootprint): void {
-    for (const { name, value, expiry, leftMs } of withoutSums(footprint).writes) {
-      const version = (this.states.get(name)?.entry?.version ?? 0) + 1
+    for (const { name, value, expiry } of withoutSums(footprint).writes) {
+      const before = this.states.get(name)
+      const version = (before?.entry?.version ?? 0) + 1
       const entry = value === null ? undefined : { key: fromLatin1(name), value, version, revision: 0 }
-      const isPermanent = expiry === undefined || leftMs === Number.POSITIVE_INFINITY
+      const isPermanent = expiry === undefined || (expiry === keepExpiry && before?.isPermanent)
       this.states.set(name, { entry, group: 0, index: ++this.#predictions, isPredicted: true, isPermanent })
     }
   }

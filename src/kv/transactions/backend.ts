@@ -29,6 +29,8 @@ export interface ObservedKey extends KeyRead, Omit<KeyState, 'entry' | 'isPerman
 /** The log position that a page of a scan reflects, and the shards that it covers. */
 export interface PagePosition extends ReadPosition {
   readonly shards: readonly number[]
+  /** Whether the page is known to have no entry that expires. */
+  readonly isPermanent?: boolean | undefined
 }
 
 /** The part of a range that was iterated, and the positions of its pages. */

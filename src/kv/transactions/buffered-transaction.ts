@@ -10,6 +10,7 @@
  *    check, or may have more to write.
  * 5. A function cannot go on reading for ever from a state that never existed.
  * 6. A sum reaches the commit only if the attempt has neither read its key nor covered it with a range.
+ * 7. A put of a key whose value the function has received makes an expiring key permanent only if its options say so.
  */
 
 import { copyOf, fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -25,14 +26,14 @@ import { yielding } from '../../base/yielding.js'
 import type { CommandFence } from '../../protocol/entries/command.js'
 import { fingerprintOf } from '../../protocol/entries/commit-step.js'
 import { formatInteger, isInteger } from '../../protocol/entries/integer.js'
-import { contains, maxRanges, type TextRange } from '../../protocol/keys/footprint.js'
+import { contains, keepExpiry, maxRanges, type TextRange } from '../../protocol/keys/footprint.js'
 import type { WriteLimits } from '../../protocol/limits.js'
 import { amountOf, expiryOf, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
-import { checkPermanent, namesExpiry } from '../calls/update-rules.js'
-import { fenceError } from '../calls/write-errors.js'
-import type { KeyLike, KeyValue, KV, LifetimeOptions, ScanOptions, UpdateOptions, ValueLike } from '../kv.js'
+import { expiryRuleOf } from '../calls/update-rules.js'
+import { expiryRequiredError, fenceError } from '../calls/write-errors.js'
+import type { KeyLike, KeyValue, KV, LifetimeOptions, PutExpiryOptions, ScanOptions, ValueLike } from '../kv.js'
 import { kvShapes } from '../option-shapes.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
@@ -41,6 +42,7 @@ import type {
   BufferedWrite,
   Committed,
   Conflict,
+  KeyState,
   ObservedKey,
   PagePosition,
   Remaining,
@@ -54,6 +56,21 @@ interface ScannedRange {
   gte: string
   lt: string | null
   readonly pages: PagePosition[]
+  /** Whether all pages so far are known to have no entry that expires. */
+  isPermanent: boolean
+}
+
+/** A put whose expiry is settled when the function has returned, because that may take a read. */
+interface OpenExpiry {
+  /** Whether a stored key keeps its expiry. The expiry of the write then applies only if there is no such key. */
+  readonly keepsStored: boolean
+  /** Whether the transaction is refused if the key would then expire. */
+  readonly mustBePermanent: boolean
+}
+
+/** The reads of an attempt that do not count as the function's. */
+export interface HiddenReads extends Pick<Transaction, 'get' | 'getMany' | 'scan'> {
+  hasStored(prefix: KeyLike): Promise<boolean>
 }
 
 /** A function is suspected of looping when it has made this many reads, and this many for each key that it uses. */
@@ -79,6 +96,10 @@ export class BufferedTransaction implements Transaction {
   readonly #deferred: (() => Promise<void>)[] = []
   /** The keys whose reads have shown that they do not expire. */
   #permanent: Set<string> | undefined
+  /** The keys whose values the function has received, unless they are known to be permanent. */
+  #shown: Set<string> | undefined
+  #openExpiries: Map<string, OpenExpiry> | undefined
+  #needsTimesLeft = false
   #predictions: Map<string, PredictedEntry> | undefined
   #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
@@ -116,15 +137,41 @@ export class BufferedTransaction implements Transaction {
   }
 
   get(key: KeyLike): Promise<KeyValue | undefined> {
-    return this.#read(() => this.#get(this.#nameOf(key)))
+    return this.#read(() => this.#get(this.#nameOf(key), true))
   }
 
   getMany(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
-    return this.#read(() => this.getManyForWrite(keys))
+    return this.#read(() => this.#getMany(keys, true))
+  }
+
+  /** For code that reads more than it returns to the function. It calls `show` for what it returns. */
+  get hidden(): HiddenReads {
+    return {
+      get: (key) => this.#read(() => this.#get(this.#nameOf(key), false)),
+      getMany: (keys) => this.#read(() => this.#getMany(keys, false)),
+      scan: (options) => this.#scan(this.#plan(options)),
+      hasStored: (prefix) => this.#hasStored(prefix),
+    }
+  }
+
+  /** Returns an entry of the hidden reads, which the function is about to receive. */
+  show(entry: KeyValue): KeyValue {
+    this.markShown(toLatin1(entry.key))
+    return entry
+  }
+
+  /** Records that the function knows the state of a key, so that its next puts of that key count as derived from it. */
+  markShown(name: string): void {
+    if (this.#isReadOnly || (this.isPermanent(name) && !setsExpiry(this.#writes.get(name)))) return
+    this.#shown = (this.#shown ?? new Set<string>()).add(name)
   }
 
   /** Like `getMany`, for included work, which may go on after the function has returned. */
   getManyForWrite(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+    return this.#getMany(keys, false)
+  }
+
+  #getMany(keys: readonly KeyLike[], isShown: boolean): Promise<(KeyValue | undefined)[]> {
     // Each further key would otherwise get a promise and an error of its own.
     const added = new Set<string>()
     let addedBytes = 0
@@ -135,7 +182,7 @@ export class BufferedTransaction implements Transaction {
       this.#checkCapacity(added.add(name).size, addedBytes)
       return name
     })
-    return Promise.all(names.map((name) => this.#get(name)))
+    return Promise.all(names.map((name) => this.#get(name, isShown)))
   }
 
   /** Runs a read that the function must await. */
@@ -169,10 +216,11 @@ export class BufferedTransaction implements Transaction {
     return footprint.ranges.length === 0 && footprint.reads.length <= 1 ? null : this.#coordinator.validate(footprint)
   }
 
-  async #get(name: string): Promise<KeyValue | undefined> {
+  async #get(name: string, isShown: boolean): Promise<KeyValue | undefined> {
     const write = this.#writes.get(name)
-    if (write !== undefined) return bufferedEntry(write.isSum ? await this.#resultOf(write) : write)
-    const entry = await this.stored(name)
+    const entry = await (write === undefined ? this.stored(name) : this.peek(name))
+    if (isShown && entry !== undefined) this.markShown(name)
+    if (write !== undefined) return entry
     // Copy the entry, because the function may modify it and read the key again.
     return entry && copyEntry(entry, fromLatin1(name), copyOf(entry.value))
   }
@@ -233,7 +281,7 @@ export class BufferedTransaction implements Transaction {
   }
 
   /** Resolves to whether the store has a key with this prefix, ignoring the attempt's own writes. */
-  async hasStored(prefix: KeyLike): Promise<boolean> {
+  async #hasStored(prefix: KeyLike): Promise<boolean> {
     for await (const _ of this.#scan({ ...this.#plan({ prefix, limit: 1, keysOnly: true }), ignoresWrites: true }))
       return true
     return false
@@ -267,7 +315,8 @@ export class BufferedTransaction implements Transaction {
   }
 
   scan(options?: TransactionScanOptions): AsyncIterable<KeyValue> {
-    return this.#scan(this.#plan(options))
+    const plan = this.#plan(options)
+    return this.#scan({ ...plan, isShown: !plan.keysOnly })
   }
 
   /** Like `scan`, for included work, which may go on after the function has returned. */
@@ -314,6 +363,7 @@ export class BufferedTransaction implements Transaction {
         this.#checkOpen()
         scanned.gte = plan.reverse ? name : plan.gte
         scanned.lt = plan.reverse ? plan.lt : `${name}\0`
+        if (plan.isShown && (!scanned.isPermanent || this.#writes.has(name))) this.markShown(name)
         // The function may take one entry, and never ask for the next.
         pending.endRead()
         try {
@@ -331,13 +381,17 @@ export class BufferedTransaction implements Transaction {
   }
 
   /** Yields the stored entries of a range merged with the attempt's writes, each with its key as a string. */
-  async *#merged(plan: ScanPlan, { pages }: ScannedRange): AsyncGenerator<[string, KeyValue], void, void> {
+  async *#merged(plan: ScanPlan, scanned: ScannedRange): AsyncGenerator<[string, KeyValue], void, void> {
     const isBefore = (one: string, other: string) => (plan.reverse ? one > other : one < other)
     // The next write is at the end.
     const writes = plan.ignoresWrites ? [] : this.#writesIn(plan)
     writes.sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
     const options = storeOptionsOf(plan, plan.limit + writes.length)
-    for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
+    const onPage = (page: PagePosition) => {
+      scanned.pages.push(page)
+      scanned.isPermanent &&= page.isPermanent === true
+    }
+    for await (const entry of this.#coordinator.scan(options, onPage)) {
       const name = toLatin1(entry.key)
       let isOverwritten = false
       while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
@@ -368,43 +422,82 @@ export class BufferedTransaction implements Transaction {
     const free = Math.min(bytes, this.#freeBoundBytes)
     this.#reserve(1, bytes - free)
     this.#freeBoundBytes -= free
-    const scanned: ScannedRange = { gte, lt: gte, pages: [] }
+    const scanned: ScannedRange = { gte, lt: gte, pages: [], isPermanent: true }
     this.#ranges.push(scanned)
     return scanned
   }
 
-  put(key: KeyLike, value: ValueLike, rawOptions?: LifetimeOptions): void {
+  put(key: KeyLike, value: ValueLike, rawOptions?: PutExpiryOptions): void {
     const options = checkOptions(kvShapes.transactionPut, rawOptions)
     const name = this.#nameToReplace(key)
-    this.#write({ name, value: valueBytes(value, this.#backend.context.limits), ...this.#expiryOf(options) })
+    const write = { name, value: valueBytes(value, this.#backend.context.limits), ...this.#expiryOf(options) }
+    const rule = expiryRuleOf(options, this.#shown?.has(name) === true)
+    if (rule === undefined) this.#replace(write)
+    else this.#writeKeepingExpiry(write, rule === 'refuse')
   }
 
-  /**
-   * Writes the new value of an update, for a key that the attempt has read and not written. The entries of an index
-   * must expire with their value, so with `isIndexed` the write knows the time that the key has left.
-   */
-  async replace(key: KeyLike, value: Uint8Array, options: UpdateOptions, isIndexed: boolean): Promise<void> {
-    const name = this.#nameOf(key)
-    const write = { name, value: valueBytes(value, this.#backend.context.limits) }
-    const entry = await this.stored(name)
-    if (entry === undefined || (namesExpiry(options) && !options.keepExpiry))
-      return this.#write({ ...write, ...this.#expiryOf(options) })
-    const leftMs = options.keepExpiry && !isIndexed ? undefined : await this.#timeLeft(name, entry)
-    if (!options.keepExpiry) checkPermanent(key, leftMs)
-    // A prediction is checked only by its version and value, so even a key that seems permanent keeps what it has.
-    this.#write({ ...write, ...unchangedExpiry, leftMs })
+  /** Buffers a write that replaces the expiry of its key. */
+  #replace(write: BufferedWrite): void {
+    this.#write(write)
+    this.#openExpiries?.delete(write.name)
   }
 
-  /** The result belongs to `entry` if the attempt commits, because the key has then not changed in between. */
-  async #timeLeft(name: string, entry: KeyValue): Promise<number | undefined> {
-    if (this.#permanent?.has(name)) return Number.POSITIVE_INFINITY
+  /** Buffers a put that leaves the expiry as the store and the attempt's earlier writes have it. */
+  #writeKeepingExpiry(write: BufferedWrite, mustBePermanent: boolean): void {
+    this.checkRunning()
+    const { name } = write
+    const earlier = this.#writes.get(name)
+    if (earlier?.value === null) return this.#replace(write)
+    this.#write(earlier === undefined ? write : { ...write, expiry: earlier.expiry, lease: earlier.lease })
+    this.#openExpiries ??= new Map()
+    const open = this.#openExpiries.get(name)
+    this.#openExpiries.set(name, {
+      keepsStored: open?.keepsStored ?? (earlier === undefined || earlier.isSum || earlier.expiry === keepExpiry),
+      mustBePermanent: open?.mustBePermanent || mustBePermanent,
+    })
+  }
+
+  /** Makes the puts that keep an expiry learn the time that their keys have left, so that other keys can match it. */
+  readTimesLeft(): void {
+    this.#needsTimesLeft = true
+  }
+
+  /** Gives a put its final expiry. Throws InvalidArgumentError `EXPIRY_REQUIRED`. */
+  async #settleExpiry(name: string, { keepsStored, mustBePermanent }: OpenExpiry): Promise<void> {
+    let write = this.#writes.get(name)!
+    if (keepsStored) {
+      const needsTime = mustBePermanent || this.#needsTimesLeft
+      const leftMs = needsTime ? await this.#timeLeft(name) : undefined
+      const isNew = needsTime ? leftMs === undefined : setsExpiry(write) && !(await this.#stateOf(name)).entry
+      // A prediction is checked only by its version and value, so even a key that seems permanent keeps what it has.
+      if (!isNew) write = { ...write, ...unchangedExpiry, leftMs }
+      this.#writes.set(name, write)
+    }
+    const expires = write.expiry === keepExpiry ? Number.isFinite(write.leftMs) : write.expiry !== undefined
+    if (mustBePermanent && expires) throw expiryRequiredError(fromLatin1(name))
+  }
+
+  /** The result belongs to the entry that was read if the attempt commits, because the key has then not changed. */
+  async #timeLeft(name: string): Promise<number | undefined> {
+    const { entry, isPermanent } = await this.#stateOf(name)
+    if (entry === undefined) return undefined
+    if (isPermanent) return Number.POSITIVE_INFINITY
     // The store does not have a predicted entry yet. Asking for its revision makes the function run again, alone.
     void entry.revision
     return this.#backend.ttlMs(fromLatin1(name), this.#remaining())
   }
 
+  /** A key that a scan has covered is in the footprint already, so its read does not count against the limits. */
+  async #stateOf(name: string): Promise<Pick<KeyState, 'entry' | 'isPermanent'>> {
+    const isCovered =
+      !this.#needsTimesLeft && !this.hasRead(name) && this.#ranges.some((range) => contains(range, name))
+    const state = isCovered ? await this.#coordinator.read(fromLatin1(name)) : undefined
+    if (state !== undefined && !state.isPredicted) return state
+    return { entry: await this.stored(name), isPermanent: this.#permanent?.has(name) }
+  }
+
   delete(key: KeyLike): void {
-    this.#write({ name: this.#nameToReplace(key), value: null, expiry: undefined, lease: undefined })
+    this.#replace({ name: this.#nameToReplace(key), value: null, expiry: undefined, lease: undefined })
   }
 
   /** An increment that is waiting for its read would take effect after this write, although it was called first. */
@@ -434,6 +527,7 @@ export class BufferedTransaction implements Transaction {
     // Another call may have written the key in the meantime.
     const write = withResult(followedBy(this.#writes.get(sum.name), sum), stored)
     this.#write(write)
+    if (stored !== undefined || write.expiry !== undefined) this.markShown(sum.name)
     return { value: integerOf(write) }
   }
 
@@ -450,7 +544,7 @@ export class BufferedTransaction implements Transaction {
   }
 
   #sumOf(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions | undefined): BufferedWrite {
-    const lifetime = this.#expiryOf(checkOptions(kvShapes.transactionPut, rawOptions))
+    const lifetime = this.#expiryOf(checkOptions(kvShapes.transactionSum, rawOptions))
     return { name: this.#nameOf(key), value: formatInteger(amountOf(by)), ...lifetime, isSum: true }
   }
 
@@ -558,6 +652,8 @@ export class BufferedTransaction implements Transaction {
         'READ_NOT_AWAITED',
       )
     this.#hasReturned = true
+    if (this.#openExpiries !== undefined)
+      await Promise.all(Array.from(this.#openExpiries, ([name, open]) => this.#settleExpiry(name, open)))
     for (const work of this.#deferred) await work()
     if (this.#hasSummed) await this.#settleSums(acceptsSums)
   }
@@ -586,6 +682,8 @@ interface ScanPlan extends TextRange {
   readonly limit: number
   readonly pageEntries: number | undefined
   readonly ignoresWrites?: true
+  /** Whether the function receives the values. */
+  readonly isShown?: boolean
 }
 
 function conflictError(): ClosedError {
@@ -598,6 +696,11 @@ function endedError(): ClosedError {
 
 function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, limit: number): ScanOptions {
   return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }
+}
+
+/** Whether a write has a TTL or a lease of its own. */
+function setsExpiry(write: BufferedWrite | undefined): boolean {
+  return write?.expiry !== undefined && write.expiry !== keepExpiry
 }
 
 function bytesOf({ name, value }: BufferedWrite): number {

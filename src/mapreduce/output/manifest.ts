@@ -77,6 +77,7 @@ export async function writeManifestIf(
   try {
     const { version, revision } = await kv.put(manifestKey(prefix), manifestMessage.encode(manifest), {
       ifVersion: expected.version,
+      ttlMs: Number.POSITIVE_INFINITY,
       signal,
     })
     return { manifest, version, revision }

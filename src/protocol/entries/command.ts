@@ -18,7 +18,17 @@ import { CorruptionError } from '../../base/errors.js'
 import { shardOf, shardOfLatin1, shardOfTag } from '../keys/sharding.js'
 import type { WriteLimits } from '../limits.js'
 import { partsOf, readFlag, readStep, StepAction } from './commit-step.js'
-import { checkTtl, LeaseAction, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
+import {
+  checkTtl,
+  type ExpiryRule,
+  hasPutExpiry,
+  LeaseAction,
+  leaseIdBytes,
+  noExpiry,
+  readPutExpiry,
+  type WantedLifetime,
+  writePutExpiry,
+} from './expiry.js'
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
 
@@ -76,6 +86,8 @@ export interface Command {
   readonly fence: CommandFence | undefined
   /** The requested expiry of the key, for a put or for an increment that creates the key. */
   readonly lifetime: WantedLifetime
+  /** What a put does about the expiry that its key has. */
+  readonly expiryRule?: ExpiryRule | undefined
   /** Whether index guards refuse its puts. Only the logs of 0.4.0 and earlier have commands without it. */
   readonly respectsGuards?: boolean
 }
@@ -92,6 +104,7 @@ export class CommandInBatch implements Command {
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
+  readonly expiryRule: ExpiryRule | undefined
   readonly respectsGuards: boolean
   readonly #batch: Buffer
   readonly #keyAt: number
@@ -119,7 +132,11 @@ export class CommandInBatch implements Command {
     this.ifVersion = head & ifVersionFlag ? reader.varint() : undefined
     this.ifRevision = head & ifRevisionFlag ? reader.varint() : undefined
     this.fence = head & fenceFlag ? { key: reader.bytes(), revision: reader.varint() } : undefined
-    this.lifetime = head & expiryFlag ? readExpiry(reader) : undefined
+    const { lifetime, expiryRule } = head & expiryFlag ? readPutExpiry(reader) : noExpiry
+    this.lifetime = lifetime
+    this.expiryRule = expiryRule
+    if (expiryRule !== undefined && type !== CommandType.put)
+      throw new CorruptionError('Only a put can have an expiry rule', 'MALFORMED')
     if (!Number.isSafeInteger(this.sequence))
       throw new CorruptionError(`Command sequence ${this.sequence} is out of range`, 'MALFORMED')
   }
@@ -182,9 +199,10 @@ export function readStamp(reader: Reader): number {
 }
 
 export function writeCommand(writer: Writer, command: Command, lowWater: number): void {
-  const { type, value, ifVersion, ifRevision, fence, lifetime: expiry } = command
+  const { type, value, ifVersion, ifRevision, fence } = command
+  const hasExpiry = hasPutExpiry(command)
   const conditions = (ifVersion === undefined ? 0 : ifVersionFlag) | (ifRevision === undefined ? 0 : ifRevisionFlag)
-  const flags = (fence === undefined ? 0 : fenceFlag) | (expiry === undefined ? 0 : expiryFlag)
+  const flags = (fence === undefined ? 0 : fenceFlag) | (hasExpiry ? expiryFlag : 0)
   writer.u8(type | conditions | flags | (command.respectsGuards ? respectsGuardsFlag : 0))
   writer.varint(command.sequence - lowWater).varint(command.shard)
   if (hasKey(type)) writer.bytes(command.key)
@@ -192,7 +210,7 @@ export function writeCommand(writer: Writer, command: Command, lowWater: number)
   if (ifVersion !== undefined) writer.varint(ifVersion)
   if (ifRevision !== undefined) writer.varint(ifRevision)
   if (fence !== undefined) writer.bytes(fence.key).varint(fence.revision)
-  if (expiry !== undefined) writeExpiry(writer, expiry)
+  if (hasExpiry) writePutExpiry(writer, command)
 }
 
 export const isBatchEntry = (data: Uint8Array): boolean => data[0] === batchVersion
@@ -414,6 +432,8 @@ export const CommandStatus = {
   moved: 12,
   /** Nothing was written, because a put would bypass an index guard. The body is its prefix, and `revision` is its own. */
   guarded: 13,
+  /** Nothing was written, because a put with the rule `refuse` found an expiring key. The body is that key. */
+  expiring: 14,
 } as const
 export type CommandStatus = (typeof CommandStatus)[keyof typeof CommandStatus]
 
@@ -448,7 +468,7 @@ export function writeResult(writer: Writer, { status, version, revision, body }:
 export function readResult(reader: Reader): CommandResult {
   const head = reader.u8()
   const status = (head & ~bodyFlag) as CommandStatus
-  if (status > CommandStatus.guarded)
+  if (status > CommandStatus.expiring)
     throw new CorruptionError(`Unknown status ${head} in a command result`, 'MALFORMED')
   const version = reader.varint()
   const revision = reader.varint()

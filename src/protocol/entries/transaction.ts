@@ -14,7 +14,16 @@
 import { asBuffer, toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
+import { keepExpiry } from '../keys/footprint.js'
+import {
+  type ExpiryRule,
+  hasPutExpiry,
+  noExpiry,
+  readPutExpiry,
+  type StoredExpiry,
+  type WantedLifetime,
+  writePutExpiry,
+} from './expiry.js'
 
 /** A condition on a key. Every field that is set must hold. Version 0 and revision 0 mean that the key is absent. */
 export interface KeyCondition {
@@ -43,7 +52,11 @@ export interface Step {
   readonly value: Uint8Array | null
   /** The expiry of a put: a TTL in milliseconds, a lease id, or undefined for none. */
   readonly lifetime: WantedLifetime
+  /** What a put does about the expiry that its key has after the earlier operations. */
+  readonly expiryRule?: ExpiryRule | undefined
 }
+
+export const hasRule = ({ expiryRule }: Step): boolean => expiryRule !== undefined
 
 export interface Transaction {
   /** Whether the response includes the result of each operation. Otherwise it contains only the revision. */
@@ -53,6 +66,8 @@ export interface Transaction {
   /** The operations to run if all conditions hold, and those to run if not. */
   readonly branches: readonly [then: readonly Step[], otherwise: readonly Step[]]
 }
+
+export const hasRules = ({ branches }: Transaction): boolean => branches[0].some(hasRule) || branches[1].some(hasRule)
 
 /**
  * The maximum size of one transaction's results. They are stored with its writes, and one reply contains the results of
@@ -84,10 +99,12 @@ export function encodeTransaction({ wantsResults, compares, branches }: Transact
   }
   for (const steps of branches) {
     writer.varint(steps.length)
-    for (const { kind, key, value, lifetime: expiry } of steps) {
-      writer.u8(expiry === undefined ? kind : kind | expiryFlag).bytes(key)
+    for (const step of steps) {
+      const { kind, key, value } = step
+      const hasExpiry = hasPutExpiry(step)
+      writer.u8(hasExpiry ? kind | expiryFlag : kind).bytes(key)
       if (value !== null) writer.bytes(value)
-      if (expiry !== undefined) writeExpiry(writer, expiry)
+      if (hasExpiry) writePutExpiry(writer, step)
     }
   }
   return writer.finish()
@@ -126,7 +143,8 @@ function readSteps(reader: Reader): Step[] {
       throw new CorruptionError(`Unknown operation ${head} in a transaction`, 'MALFORMED')
     const key = reader.bytes()
     const value = kind === StepKind.put ? reader.bytes() : null
-    steps.push({ kind: kind as StepKind, key, value, lifetime: head === kind ? undefined : readExpiry(reader) })
+    const { lifetime, expiryRule } = head === kind ? noExpiry : readPutExpiry(reader)
+    steps.push({ kind: kind as StepKind, key, value, lifetime, expiryRule })
   }
   return steps
 }
@@ -142,12 +160,13 @@ export interface StoredValue {
 export interface TransactionState {
   /** The shard's revision before the transaction. */
   readonly revision: number
-  read(key: string): StoredValue | undefined
+  read(key: string): (StoredValue & { readonly expiry?: StoredExpiry }) | undefined
 }
 
 /** A value that a transaction writes. */
 export interface WrittenValue extends StoredValue {
-  readonly lifetime: WantedLifetime
+  /** It is `keepExpiry` only if the stored key expires. */
+  readonly lifetime: WantedLifetime | typeof keepExpiry
 }
 
 export interface TransactionOutcome {
@@ -158,6 +177,8 @@ export interface TransactionOutcome {
   readonly writes: ReadonlyMap<string, WrittenValue | null>
   /** The encoded results of the operations, if they were requested. */
   readonly body: Uint8Array | undefined
+  /** The expiring key of a put with the rule `refuse`. The transaction then has no writes and no results. */
+  readonly expiringKey?: Uint8Array
 }
 
 /** Evaluates a transaction against a state. Returns null if its results would exceed `maxResultBytes`. */
@@ -169,14 +190,19 @@ export function runTransaction(
   const revision = state.revision + 1
   const writes = new Map<string, WrittenValue | null>()
   const results = wantsResults ? new Writer(64).u8(succeeded ? 1 : 0) : null
-  for (const { kind, key, value, lifetime: expiry } of branches[succeeded ? 0 : 1]) {
+  for (const { kind, key, value, lifetime: wanted, expiryRule } of branches[succeeded ? 0 : 1]) {
     const text = toLatin1(key)
     const changed = writes.get(text)
-    const before = changed === undefined ? state.read(text) : (changed ?? undefined)
+    const stored = changed === undefined ? state.read(text) : undefined
+    const before = changed ?? stored
     switch (kind) {
       case StepKind.put: {
+        const current = stored?.expiry === undefined ? changed?.lifetime : keepExpiry
+        if (expiryRule === 'refuse' && current !== undefined)
+          return { writes: new Map(), body: undefined, expiringKey: key }
         const version = (before?.version ?? 0) + 1
-        writes.set(text, { version, revision, value: value!, lifetime: expiry })
+        const lifetime = expiryRule === 'keep' && before !== undefined ? current : wanted
+        writes.set(text, { version, revision, value: value!, lifetime })
         results?.varint(version)
         break
       }
@@ -201,7 +227,7 @@ export function runTransaction(
   return { writes, body: results === null ? undefined : new Uint8Array(results.view()) }
 }
 
-function holds({ version, revision, value, isAbsent }: KeyCondition, stored: StoredValue | undefined): boolean {
+export function holds({ version, revision, value, isAbsent }: KeyCondition, stored: StoredValue | undefined): boolean {
   if (version !== undefined && version !== (stored?.version ?? 0)) return false
   if (revision !== undefined && revision !== (stored?.revision ?? 0)) return false
   if (value !== undefined && (stored === undefined || !asBuffer(stored.value).equals(value))) return false

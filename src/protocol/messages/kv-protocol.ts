@@ -235,9 +235,14 @@ export interface ScanRequest {
   readonly maxBytes: number
   /** The shards to scan. If absent, all shards of the group are scanned. */
   readonly shards?: readonly number[] | undefined
+  /** Whether the page may have `isPermanent`. It needs the protocol version `expiryRuleVersion`. */
+  readonly asksExpiry?: boolean | undefined
 }
 
 const shardsFlag = 16
+const asksExpiryFlag = 32
+const moreFlag = 1
+const permanentFlag = 2
 
 /** Encodes a set of shards as a bitmap. */
 function toBits(shards: readonly number[]): Uint8Array {
@@ -254,9 +259,8 @@ function fromBits(bits: Uint8Array): number[] {
 
 export function writeScanRequest(writer: Writer, request: ScanRequest): void {
   const { shards } = request
-  writer
-    .u8((request.reverse ? 1 : 0) | (request.lt === null ? 2 : 0) | (request.form << 2) | (shards ? shardsFlag : 0))
-    .bytes(request.gte)
+  const extras = (shards ? shardsFlag : 0) | (request.asksExpiry ? asksExpiryFlag : 0)
+  writer.u8((request.reverse ? 1 : 0) | (request.lt === null ? 2 : 0) | (request.form << 2) | extras).bytes(request.gte)
   if (request.lt !== null) writer.bytes(request.lt)
   writer.varint(request.maxEntries).varint(request.maxBytes)
   if (shards !== undefined) writer.bytes(toBits(shards))
@@ -265,7 +269,7 @@ export function writeScanRequest(writer: Writer, request: ScanRequest): void {
 export function readScanRequest(reader: Reader): ScanRequest {
   const flags = reader.u8()
   const form = (flags >> 2) & 3
-  if (form > ScanForm.count || flags >= 2 * shardsFlag)
+  if (form > ScanForm.count || flags >= 2 * asksExpiryFlag)
     throw new CorruptionError(`Unknown scan flags ${flags}`, 'MALFORMED')
   const gte = reader.bytes()
   const lt = flags & 2 ? null : reader.bytes()
@@ -273,7 +277,8 @@ export function readScanRequest(reader: Reader): ScanRequest {
   const maxBytes = reader.varint()
   const shards = flags & shardsFlag ? fromBits(reader.bytes()) : undefined
   reader.end()
-  return { gte, lt, reverse: (flags & 1) !== 0, form: form as ScanForm, maxEntries, maxBytes, shards }
+  const asksExpiry = (flags & asksExpiryFlag) !== 0
+  return { gte, lt, reverse: (flags & 1) !== 0, form: form as ScanForm, maxEntries, maxBytes, shards, asksExpiry }
 }
 
 export interface ScanEntry extends ReadResult {
@@ -290,12 +295,14 @@ export interface ScanPage {
   readonly last: Uint8Array | null
   /** Whether more keys of the range may follow the last entry. */
   readonly more: boolean
+  /** True only if the request has asked, and none of the entries expires. */
+  readonly isPermanent?: boolean | undefined
   /** The applied index of the state that the page reflects. */
   readonly appliedIndex: number
 }
 
 /** A page as a replica has read it, with its entries in the form of a reply. */
-export interface EncodedPage extends Pick<ScanPage, 'count' | 'last' | 'more'> {
+export interface EncodedPage extends Pick<ScanPage, 'count' | 'last' | 'more' | 'isPermanent'> {
   /** Returns the entries, which the next page that is read may overwrite. It can be called only once. */
   readonly takeEntries: () => Uint8Array
 }
@@ -308,7 +315,7 @@ export function writeScanPage(
   const { count, last, more } = page
   const entries = 'entries' in page ? page.entries : page.takeEntries()
   writer
-    .u8(more ? 1 : 0)
+    .u8((more ? moreFlag : 0) | (page.isPermanent ? permanentFlag : 0))
     .varint(count)
     .varint(entries.length === 0 ? 0 : count)
   if (entries instanceof Uint8Array) writer.raw(entries)
@@ -332,13 +339,20 @@ export function readScanEntries(reader: Reader, count: number): ScanEntry[] {
 
 /** The page keeps nothing of the reader's bytes. */
 export function readScanPage(reader: Reader): ScanPage {
-  const more = reader.u8() === 1
+  const flags = reader.u8()
   const count = reader.varint()
   const entries = readScanEntries(reader, reader.count(4))
   const last = entries.length < count ? reader.copiedBytes() : (entries.at(-1)?.key ?? null)
   const appliedIndex = reader.varint()
   reader.end()
-  return { entries, count, last, more, appliedIndex }
+  return {
+    entries,
+    count,
+    last,
+    more: (flags & moreFlag) !== 0,
+    isPermanent: (flags & permanentFlag) !== 0,
+    appliedIndex,
+  }
 }
 
 /**

@@ -10,8 +10,10 @@
  * 2. The clock markers sort directly before the due markers, so one scan reads the end of the former and the start of
  *    the latter.
  */
+
 import { CorruptionError } from '../../base/errors.js'
 import { printable } from '../../base/printable.js'
+import { permanent } from '../../kv/calls/update-rules.js'
 import type { KeyValue } from '../../kv/kv.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { formatTag } from '../../protocol/keys/sharding.js'
@@ -109,7 +111,7 @@ export class ScheduleRecords {
   write(tx: Transaction, id: string, old: ScheduleRecord | undefined, record: ScheduleRecord | undefined): void {
     for (const key of old === undefined ? [] : this.markersOf(id, old.timer)) tx.delete(key)
     if (record === undefined) return tx.delete(this.keyOf(id))
-    tx.put(this.keyOf(id), this.#queue.json.encode(record))
-    for (const key of this.markersOf(id, record.timer)) tx.put(key, '')
+    tx.put(this.keyOf(id), this.#queue.json.encode(record), permanent)
+    for (const key of this.markersOf(id, record.timer)) tx.put(key, '', permanent)
   }
 }

@@ -8,6 +8,7 @@ import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Partition, StoreBackend, WriteOutcome } from '../../kv/backend.js'
+import { stepOptions, waitOf } from '../../kv/calls/kv-conveniences.js'
 import { copyScanOptions } from '../../kv/calls/ranges.js'
 import type { CheckedTransaction, CheckedWrite } from '../../kv/calls/store-arguments.js'
 import { createContext, type StoreContext } from '../../kv/context.js'
@@ -26,6 +27,8 @@ import type {
 import type { SnapshotBackend } from '../../kv/snapshots/source.js'
 import type { CallOptions, Coordinator, Remaining } from '../../kv/transactions/backend.js'
 import { CommandType, encodeLeaseAction, metaShard } from '../../protocol/entries/command.js'
+import { expiryRuleVersion } from '../../protocol/entries/expiry.js'
+import { hasRules } from '../../protocol/entries/transaction.js'
 import type { TransactionRecovery } from '../../protocol/entries/unfinished-transactions.js'
 import type { IndexGuard } from '../../protocol/keys/index-guards.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
@@ -36,8 +39,10 @@ import type { Store } from '../../view/store.js'
 import { ClientReads } from './client-reads.js'
 import { ClientWrites } from './client-writes.js'
 import { ConsistentReads } from './consistent-reads.js'
+import { EmulatedRules } from './emulated-rules.js'
 import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
+import { JoinedError } from './operations.js'
 import type { PinContext } from './pins/pin-attempt.js'
 import { countGroups, scanGroups } from './scan.js'
 import { ClusterTransactions } from './transactions/cluster-transactions.js'
@@ -145,11 +150,48 @@ export class KvClient implements StoreBackend {
   }
 
   write(write: CheckedWrite, options: WaitOptions): Promise<WriteOutcome> {
-    return this.#writes.writeLeased(write, options)
+    if (write.expiryRule === undefined || this.#appliesRules) return this.#writes.writeLeased(write, options)
+    return this.#withRules(
+      write,
+      options,
+      (wait) => this.#writes.writeLeased(write, wait),
+      (rules) => rules.put(write),
+    )
   }
 
   transact(checked: CheckedTransaction, options: WaitOptions): Promise<TxnResult> {
-    return this.#writes.transact(checked, options)
+    if (this.#appliesRules || !hasRules(checked.transaction)) return this.#writes.transact(checked, options)
+    return this.#withRules(
+      checked,
+      options,
+      (wait) => this.#writes.transact(checked, wait),
+      (rules) => rules.transact(checked),
+    )
+  }
+
+  /** Whether the replicas apply the expiry rules of puts. */
+  get #appliesRules(): boolean {
+    return this.#options.router.protocolVersion >= expiryRuleVersion
+  }
+
+  /**
+   * Makes a write with expiry rules in a cluster that is not known to apply them. Before the node has joined, the write
+   * is queued like any other, so that it keeps its order if the cluster turns out to be current. A write with a lease
+   * would be queued only after the node has joined, when the sender no longer checks it.
+   */
+  async #withRules<Result>(
+    { leases }: CheckedWrite | CheckedTransaction,
+    options: WaitOptions,
+    send: (options: WaitOptions) => Promise<Result>,
+    emulate: (rules: EmulatedRules) => Promise<Result>,
+  ): Promise<Result> {
+    const next = stepOptions(this.context, waitOf(options))
+    try {
+      if (this.#sender.isPaused && leases.length === 0) return await send(next())
+    } catch (error) {
+      if (!(error instanceof JoinedError)) throw error
+    }
+    return emulate(new EmulatedRules(this, next))
   }
 
   readonly changeLease: StoreBackend['changeLease'] = (shard, { id, ttlMs }, action, wait) =>

@@ -7,7 +7,13 @@ import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
 import type { WriteOutcome } from '../../kv/backend.js'
 import { crossShard } from '../../kv/calls/kv-arguments.js'
-import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
+import {
+  conditionError,
+  expiryRequiredError,
+  fenceError,
+  notANumberError,
+  outOfRangeError,
+} from '../../kv/calls/write-errors.js'
 import type { ReadOptions, WaitOptions } from '../../kv/kv.js'
 import {
   type Command,
@@ -18,8 +24,14 @@ import {
   metaShard,
 } from '../../protocol/entries/command.js'
 import { actionOf, StepAction } from '../../protocol/entries/commit-step.js'
-import { maxLeaseKeys, type WantedLifetime } from '../../protocol/entries/expiry.js'
-import { maxResultBytes, readTransaction, StepKind, type Transaction } from '../../protocol/entries/transaction.js'
+import { type ExpiryRule, maxLeaseKeys, type WantedLifetime } from '../../protocol/entries/expiry.js'
+import {
+  hasRules,
+  maxResultBytes,
+  readTransaction,
+  StepKind,
+  type Transaction,
+} from '../../protocol/entries/transaction.js'
 import { shardOf } from '../../protocol/keys/sharding.js'
 import type { Consistency, KeyResult, ReadKey, ScanPage, ScanRequest } from '../../protocol/messages/kv-protocol.js'
 import type { ReservationResponse } from '../../protocol/messages/transaction-protocol.js'
@@ -48,7 +60,7 @@ export abstract class BaseOperation<Result> {
 
 /** The contents of a write, before it has a sequence number. */
 export type WriteSpec = Pick<Command, 'type' | 'shard' | 'key' | 'value'> &
-  Partial<Pick<Command, 'ifVersion' | 'ifRevision' | 'fence' | 'lifetime'>>
+  Partial<Pick<Command, 'ifVersion' | 'ifRevision' | 'fence' | 'lifetime' | 'expiryRule'>>
 
 export class WriteOperation extends BaseOperation<WriteOutcome> implements Command {
   readonly kind = 'write'
@@ -62,6 +74,7 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
+  readonly expiryRule: ExpiryRule | undefined
   readonly respectsGuards = true
   sequence = 0
   /** The session start with which the write was first sent, and is always resent. It is 0 before the first send. */
@@ -85,6 +98,7 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
     this.ifRevision = spec.ifRevision
     this.fence = spec.fence
     this.lifetime = spec.lifetime
+    this.expiryRule = spec.expiryRule
   }
 }
 
@@ -246,7 +260,10 @@ export function listenForAbort({ signal }: WaitOptions, onAbort: (signal: AbortS
 }
 
 /** Returns the error that the result of a write stands for, or null if the write has succeeded. */
-export function writeError(operation: WriteOperation, { status, version, revision }: CommandResult): Error | null {
+export function writeError(
+  operation: WriteOperation,
+  { status, version, revision, body }: CommandResult,
+): Error | null {
   switch (status) {
     case CommandStatus.ok:
     case CommandStatus.absent:
@@ -265,6 +282,8 @@ export function writeError(operation: WriteOperation, { status, version, revisio
         `The gets of the transaction returned more than ${maxResultBytes} bytes, so nothing was applied: read fewer keys in it`,
         'RESULT_TOO_LARGE',
       )
+    case CommandStatus.expiring:
+      return expiryRequiredError(body ?? operation.key)
     case CommandStatus.leaseLost:
       return leaseLostError()
     case CommandStatus.leaseFull:
@@ -297,8 +316,8 @@ export function shardOfOperation(operation: Operation): number | null {
 export class ShardsMovedError extends Error {}
 
 /**
- * The node has joined its cluster, and the operation names shards that were guessed before that. It was never sent. The
- * caller must work out the shards again, and start over.
+ * The node has joined its cluster, and the operation names shards that were guessed before that, or has expiry rules
+ * that the cluster does not know. It was never sent, and the caller must start over.
  */
 export class JoinedError extends Error {}
 
@@ -322,6 +341,12 @@ export function recomputeShard(operation: Operation, shards: number): void {
   } else if (operation.kind === 'write' && operation.type !== CommandType.lease)
     operation.shard = commonShard(keysOfWrite(operation), shards)
   else throw new JoinedError()
+}
+
+export function hasExpiryRules(operation: Operation): boolean {
+  if (operation.kind !== 'write') return false
+  const { type, value, expiryRule } = operation
+  return type === CommandType.transaction ? hasRules(readTransaction(value!)) : expiryRule !== undefined
 }
 
 /** Returns the keys of a transaction's conditions and operations. */

@@ -13,6 +13,7 @@ import { checkTimeout } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
 import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import type { WaitOptions } from '../../kv/kv.js'
+import { expiryRuleVersion } from '../../protocol/entries/expiry.js'
 import type { Router } from '../router.js'
 import type { ClientSession } from './client-session.js'
 import type { OperationMetrics } from './operation-metrics.js'
@@ -20,7 +21,9 @@ import {
   abortedError,
   type BaseOperation,
   expiredError,
+  hasExpiryRules,
   isUncertain,
+  JoinedError,
   listenForAbort,
   type Operation,
   recomputeShard,
@@ -207,10 +210,11 @@ export class PendingOperations {
    * Routes the pending operations by the map of the cluster that the node has just joined. None of them has been sent,
    * and they were routed by the node's own options, which may specify other shards and groups than the cluster has.
    */
-  reroute(router: Pick<Router, 'shards' | 'groupOf'>): void {
+  reroute(router: Pick<Router, 'shards' | 'groupOf' | 'protocolVersion'>): void {
     for (const operation of this.#operations.values()) {
       try {
         recomputeShard(operation, router.shards)
+        if (router.protocolVersion < expiryRuleVersion && hasExpiryRules(operation)) throw new JoinedError()
       } catch (error) {
         this.fail(operation, error)
       }

@@ -10,6 +10,7 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, RefusedError, UnavailableError } from '../../base/errors.js'
+import { permanent } from '../../kv/calls/update-rules.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { KV, WaitOptions } from '../../kv/kv.js'
 import type { IndexGuard } from '../../protocol/keys/index-guards.js'
@@ -133,7 +134,7 @@ export async function rewriteCatalog(
     const after = JSON.stringify(await change(before, ifRevision))
     if (after === JSON.stringify(before)) return ifRevision
     try {
-      return (await kv.put(key, after, { ...wait, ifRevision })).revision
+      return (await kv.put(key, after, { ...wait, ...permanent, ifRevision })).revision
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error
     }

@@ -14,9 +14,9 @@
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError, RefusedError, UniqueIndexError } from '../../base/errors.js'
-import { noOptions } from '../../base/options/options.js'
 import { pollUntil } from '../../base/retry.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
+import { permanent } from '../../kv/calls/update-rules.js'
 import type { KeyValue, WaitOptions } from '../../kv/kv.js'
 import { getEach } from '../../kv/partitions.js'
 import type { Transaction } from '../../kv/transaction.js'
@@ -317,7 +317,7 @@ class IndexBuild {
       entries.map(async (entry, at) => listed[at] === entry.name && this.#outlivesValue(entry)),
     )
     // The value may have a lease, which only its holder can use, so these entries are permanent.
-    for (const [at, entry] of entries.entries()) if (!areRight[at]) await addEntry(tx, set, entry, noOptions)
+    for (const [at, entry] of entries.entries()) if (!areRight[at]) await addEntry(tx, set, entry, permanent)
   }
 
   /** A change of either expiry is a write, and so a conflict. */

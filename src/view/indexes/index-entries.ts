@@ -37,7 +37,7 @@ export async function addEntry(
     if (set.counts(index, entry.position, holder, value)) throw duplicateError(set, entry, fromLatin1(holder))
   }
   const entryName = index.base + entry.position
-  const isPermanent = expiry.ttlMs === undefined && expiry.lease === undefined
+  const isPermanent = expiry.ttlMs === Number.POSITIVE_INFINITY
   if (holder === name && isPermanent && attempt.isPermanent(entryName) && !attempt.written(entryName)) return
   attempt.put(keyOfEntry(entry), fromLatin1(set.relativeName(name)), expiry)
 }

@@ -81,9 +81,10 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
       : this.#getDirectly(options, position))
     if (found === inconclusive) {
       const read = { ...options, readOnly: true }
-      found = await kv.transaction((tx) => this.#getIsolated(BufferedTransaction.of(tx, kv), position), read)
+      found = await kv.transaction((tx) => this.#getIsolated(BufferedTransaction.of(tx, kv).hidden, position), read)
     }
     if (found === undefined) await this.#checkTypes({ prefix: indexKey }, options)
+    else this.#attempt?.show(found)
     return format.decodeFound(found)
   }
 
@@ -141,7 +142,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   scan(options?: LookupOptions): AsyncGenerator<Entry, void, void> {
-    const values = new ListedValues(this.#set, this.#index)
+    const values = new ListedValues(this.#set, this.#index, this.#attempt)
     const scan = () => this.#scan(options)
     let hits: Positioned[] = []
     let at = 0
@@ -193,7 +194,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
       { ...rangeOfParts(options), scope, base: '', scan },
       format,
       options,
-      new ListedValues(this.#set, this.#index),
+      new ListedValues(this.#set, this.#index, this.#attempt),
     )
   }
 
@@ -201,7 +202,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const { kv } = this.#set
     const read = { signal, timeoutMs, consistency, onPosition }
     return (
-      this.#attempt ?? {
+      this.#attempt?.hidden ?? {
         get: (key) => kv.get(key, read),
         getMany: (keys) => (kv instanceof OpenSnapshot ? kv.getMany(keys, read) : getEach(kv, keys, read)),
         scan: (range) => kv.scan({ ...range, ...read }),

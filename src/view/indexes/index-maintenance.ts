@@ -11,8 +11,8 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { noOptions } from '../../base/options/options.js'
 import { copyBytes } from '../../kv/calls/copies.js'
+import { permanent } from '../../kv/calls/update-rules.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../../kv/kv.js'
 import { type BufferedWrite, knowsExpiry } from '../../kv/transactions/backend.js'
 import type { BufferedTransaction } from '../../kv/transactions/buffered-transaction.js'
@@ -48,6 +48,8 @@ export const trackedSetOf = (attempt: BufferedTransaction, name: string): IndexS
 function startTracking(attempt: BufferedTransaction): Map<string, IndexSet> {
   const names = new Map<string, IndexSet>()
   tracked.set(attempt, names)
+  // An entry must expire with its value.
+  attempt.readTimesLeft()
   attempt.defer(async () => {
     for (const [set, writes] of writesByView(attempt, names))
       if (writes.length > 0) await maintain(attempt, set, writes)
@@ -87,7 +89,7 @@ async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: rea
     checkIndexes(set, catalog, writes, stored)
     next = withChecksDue(set, next)
   }
-  if (next !== catalog) attempt.put(set.catalogKey, JSON.stringify(next))
+  if (next !== catalog) attempt.put(set.catalogKey, JSON.stringify(next), permanent)
 
   const changes: EntryChanges = { removed: [], added: [] }
   for (const index of set.indexesIn(catalog)) collectChanges(attempt, set, index, writes, stored, changes)
@@ -195,5 +197,5 @@ function withChecksDue(set: IndexSet, catalog: Catalog): Catalog {
 function entryExpiryOf({ expiry, lease, leftMs }: BufferedWrite): LifetimeOptions {
   const ttlMs = typeof expiry === 'number' ? expiry : (leftMs ?? Number.POSITIVE_INFINITY)
   if (Number.isFinite(ttlMs)) return { ttlMs: entryTtlMs(ttlMs) }
-  return lease === undefined ? noOptions : { lease }
+  return lease === undefined ? permanent : { lease }
 }

@@ -11,7 +11,7 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { checkOptions, noOptions } from '../../base/options/options.js'
 import { copy, copyBytes, leastBytesOf } from '../../kv/calls/copies.js'
-import { expiryOf, expirySourceOf, incrementBy, leasesOf, listOf } from '../../kv/calls/kv-arguments.js'
+import { expiryOf, expirySourceOf, incrementBy, keyName, leasesOf, listOf } from '../../kv/calls/kv-arguments.js'
 import {
   type Change,
   changeOfMany,
@@ -24,7 +24,7 @@ import {
 } from '../../kv/calls/kv-conveniences.js'
 import { StoreArguments } from '../../kv/calls/store-arguments.js'
 import { checkDistinct } from '../../kv/calls/store-calls.js'
-import { checkTouchOptions } from '../../kv/calls/update-rules.js'
+import { checkTouchOptions, dependsOnKey } from '../../kv/calls/update-rules.js'
 import { conditionError } from '../../kv/calls/write-errors.js'
 import type { ClearOptions, ExtendedKV } from '../../kv/extended-kv.js'
 import type {
@@ -100,7 +100,10 @@ export class IndexedWrites implements ViewWrites {
       await check()
       return { version: nextVersion(current) }
     }
-    const write = (attempt: BufferedTransaction) => attempt.put(key, content, expiry)
+    const write = (attempt: BufferedTransaction) => {
+      if (dependsOnKey(options)) attempt.markShown(keyName(key, attempt.limits))
+      attempt.put(key, content, expiry)
+    }
     return this.#run([key], options, finish, { writeAhead: write, heldBytes: leastBytesOf(content) })
   }
 
@@ -116,9 +119,9 @@ export class IndexedWrites implements ViewWrites {
   async increment(
     key: KeyLike,
     by: number | bigint = 1,
-    rawOptions: PutOptions = noOptions,
+    rawOptions: WriteOptions & LifetimeOptions = noOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = { ...checkOptions(kvShapes.put, rawOptions) }
+    const options = { ...checkOptions(kvShapes.increment, rawOptions) }
     const [expiry] = splitExpiry(options)
     const amount = incrementBy(by)
     return this.#run([key], options, async (attempt, [current], check) => {
@@ -132,7 +135,10 @@ export class IndexedWrites implements ViewWrites {
     const checked = this.#arguments.batch(operations, expiry)
     if (checked === null) return { revision: 0 }
     const [steps] = checked.transaction.branches
-    const expiries = operations.map((operation) => splitExpiry(expirySourceOf(operation as PutOperation, expiry))[0])
+    const expiries = (operations as PutOperation[]).map((operation) => ({
+      ...splitExpiry(expirySourceOf(operation, expiry))[0],
+      keepExpiry: operation.keepExpiry,
+    }))
     const keys = steps.map(({ key }) => key)
     const finish: Body<object> = (_attempt, _current, check) => check().then(() => ({}))
     const write = (attempt: BufferedTransaction) => {
@@ -219,7 +225,7 @@ export class IndexedWrites implements ViewWrites {
     const { names, next, prepare, run } = this.#plan(keys, options, async (attempt, current, check) => {
       if (fencesReads) await check()
       const values = await change(current)
-      await writeChanges(attempt, keys, values, options, true)
+      writeChanges(attempt, keys, values, options)
       if (values.every((value) => value === undefined)) return { current, values }
       // The store would have sent the pending writes already, so this call would lose against them, and read again.
       if (mustYield && order.hasPendingWrites(names)) throw overtaken

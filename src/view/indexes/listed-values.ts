@@ -69,9 +69,10 @@ export class ListedValues {
     return (this.#countKeys(name, entry) ?? Number.POSITIVE_INFINITY) > maxRepeats
   }
 
-  /** The results for a value with many index keys share its decoded object. */
+  /** Decodes a result for the caller. The results for a value with many index keys share its decoded object. */
   decode(entry: KeyValue): Entry {
     const { format } = this.#set
+    this.#attempt?.show(entry)
     if (!this.#index.isMulti) return format.decode(entry)
     const decodeCopy = () => format.decode(copyEntry(entry, entry.key, Buffer.from(entry.value)))
     if (!this.#isWide(toLatin1(entry.key), entry)) return decodeCopy()

@@ -307,5 +307,7 @@ describe('checkBatch on leases', () => {
     refuse({ ...write, lifetime: 0 }, 'a key that never was')
     refuse({ ...write, lifetime: lease.subarray(1) }, 'a short id of a lease')
     refuse({ ...write, type: CommandType.delete, value: null, lifetime: 5 }, 'a delete with a lifetime')
+    refuse({ ...write, type: CommandType.delete, value: null, expiryRule: 'keep' }, 'a delete with a rule')
+    refuse({ ...write, type: CommandType.increment, value: Buffer.alloc(8), expiryRule: 'keep' }, 'a sum with a rule')
   })
 })

@@ -136,6 +136,27 @@ describe('the first protocol version of a cluster', () => {
       })
     })
 
+  for (const isMixed of [false, true])
+    it(`decides how the conditional puts from before the bootstrap are checked, ${isMixed ? 'with' : 'without'} a member of the last release`, async function () {
+      const other = isMixed ? await releasedBuild(this, releaseCommits[lastRelease]) : currentBuild
+      await withMembers(['a', 'b'], async (start) => {
+        const { kv } = await start('a')
+        const lease = kv.lease({ ttlMs: 3_600_000 })
+        const writes = Promise.all([
+          kv.put('code', '1', { keepExpiry: true, ttlMs: 3_600_000, ...patient }),
+          kv.put('worker', '1', { keepExpiry: true, lease, ...patient }),
+          kv.txn({ if: [{ key: 'state', value: '' }], else: [{ put: 'state', value: '1' }] }, patient),
+          // Only the replicas' own check keeps the order of the calls.
+          ...(isMixed ? [] : [0, 1, 2].map((ifVersion) => kv.put('chain', '', { ifVersion, ...patient }))),
+          kv.delete('chain', patient),
+        ])
+        await start('b', other)
+        await writes
+        for (const key of ['code', 'worker']) expect(await kv.ttlMs(key), key).to.be.at.most(3_600_000)
+        expect(await kv.count()).to.equal(3)
+      })
+    })
+
   it('is described with a line for each release', () => {
     const nodes = ids.map((id) => ({ id, status: { release: id === 'b' ? '9.0.0' : '8.0.0' } }))
     expect(describeReleases([...nodes, { id: 'd', status: null }])).to.deep.equal([

@@ -103,6 +103,7 @@ describe('an update', () => {
     await view.put('a', { attempts: 0 }, { ttlMs: hourMs })
     await view.put('b', { attempts: 0 })
     for (const key of ['a', 'b']) await view.update(key, counted, { keepExpiry: true })
+    for (const key of ['a', 'b']) await view.transaction((tx) => tx.put(key, { attempts: 2 }, { keepExpiry: true }))
     await store.advance(hourMs - 1000)
     expect(await storedEntries(store.kv, 'codes/')).to.have.length(2)
     await store.advance(hourMs)

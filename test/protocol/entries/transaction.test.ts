@@ -40,9 +40,11 @@ const put = (name: string, value: string | Uint8Array, lifetime?: WantedLifetime
   key: keyOf(name),
   value: Buffer.from(value as string),
   lifetime,
+  expiryRule: undefined,
 })
-const remove = (name: string): Step => ({ kind: StepKind.delete, key: keyOf(name), value: null, lifetime: undefined })
-const get = (name: string): Step => ({ kind: StepKind.get, key: keyOf(name), value: null, lifetime: undefined })
+const noPut = { value: null, lifetime: undefined, expiryRule: undefined }
+const remove = (name: string): Step => ({ kind: StepKind.delete, key: keyOf(name), ...noPut })
+const get = (name: string): Step => ({ kind: StepKind.get, key: keyOf(name), ...noPut })
 const compare = (name: string, condition: Partial<KeyCondition>): KeyCondition => ({
   key: keyOf(name),
   version: undefined,
@@ -119,12 +121,21 @@ const anyStep: fc.Arbitrary<Step> = fc.oneof(
     key: anyKey,
     value: bytes,
     lifetime: fc.constantFrom(undefined, undefined, 1, maxTtlMs),
+    expiryRule: fc.constantFrom(undefined, 'keep' as const),
+  }),
+  fc.record({
+    kind: fc.constant(StepKind.put),
+    key: anyKey,
+    value: bytes,
+    lifetime: fc.constant(undefined),
+    expiryRule: fc.constant('refuse' as const),
   }),
   fc.record({
     kind: fc.constantFrom(StepKind.get, StepKind.delete),
     key: anyKey,
     value: fc.constant(null),
     lifetime: fc.constant(undefined),
+    expiryRule: fc.constant(undefined),
   }),
 )
 const steps = fc.array(anyStep, { maxLength: 5 })
@@ -172,14 +183,19 @@ describe('transactions in the state machine', () => {
             branches: [branches[0].map(place), branches[1].map(place)] as const,
           }))
           for (const transaction of placed) {
-            const expected = model.transact(transaction)
+            const result = transact(fixture, 1, ++sequence, transaction)
+            const runInModel = () => model.transact(transaction, {}, (ttlMs) => (ttlMs ? { endsMs: 0 } : undefined))
+            if (result.status === CommandStatus.expiring) {
+              expect(runInModel).to.throw(`"${Buffer.from(result.body!)}" expires`)
+              continue
+            }
+            const expected = runInModel()
             const texts = expected.results.map((result) => {
               if (result === undefined) return 'absent'
               if ('key' in result)
                 return `${Buffer.from(result.value).toString('hex')} v${result.version} r${result.revision}`
               return 'version' in result ? `put v${result.version}` : `deleted ${result.deleted}`
             })
-            const result = transact(fixture, 1, ++sequence, transaction)
             expect(told(transaction, result)).to.deep.equal({
               succeeded: expected.succeeded,
               revision: expected.revision,
@@ -189,6 +205,7 @@ describe('transactions in the state machine', () => {
           for (const key of Object.values(keys)) {
             const found = fixture.machine.read(key)
             const wanted = model.read(key)
+            expect(found?.expiry === undefined, 'is permanent').to.equal(model.lifetimeOf(key) === undefined)
             expect(found && [Buffer.from(found.value).toString('hex'), found.version, found.revision]).to.deep.equal(
               wanted && [Buffer.from(wanted.value).toString('hex'), wanted.version, wanted.revision],
             )

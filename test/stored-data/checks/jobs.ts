@@ -5,7 +5,6 @@ import { expect } from 'chai'
 import { collect, showAll } from '../../../scripts/fixtures/declarations.js'
 import { fromItems, openOutput, toFolder, toKv } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
-import { lastRelease } from '../../support/released-build.js'
 import type { OpenFixture } from '../support.js'
 
 export function checkJobs(fixture: OpenFixture): void {
@@ -44,9 +43,9 @@ export function checkJobs(fixture: OpenFixture): void {
     expect(output).to.have.deep.property('pairs', pairs)
   })
 
-  it('resumes a detached job, which starts over unless its release reads input as this one does', async () => {
+  it('resumes a detached job, which starts over because its release has another protocol version', async () => {
     const { warnings } = await fixture.store.job(jobs.detachedId).result()
-    if (fixture.release !== lastRelease) expect(warnings.join()).to.include('The job started over')
+    expect(warnings.join()).to.include('The job started over')
     expect(await pairsAt('outputs/resumed/')).to.deep.equal(pairs)
   })
 

@@ -9,8 +9,19 @@
 
 import type { ScanOptions } from '../../../src/kv/kv.js'
 import { declareCalls } from './calls.js'
-import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
+import {
+  bytes,
+  collect,
+  encoder,
+  join,
+  type KvFixture,
+  type KvManifest,
+  type Registrar,
+  type TestContext,
+  text,
+} from './context.js'
 import { declareConveniences } from './conveniences.js'
+import { declareDerivedWrites } from './derived-writes.js'
 import { declareExpiry } from './expiry.js'
 import { declareScans } from './scan.js'
 import { declareStore } from './store.js'
@@ -31,12 +42,28 @@ export interface KvSuiteOptions {
   readonly manifest: KvManifest
   /** Creates a fixture. It is called once per test, and may use the same store each time. */
   readonly create: () => Promise<KvFixture> | KvFixture
+  /** The parts of the suite to run. Default: all. */
+  readonly parts?: readonly Part[]
 }
+
+type Part = (registrar: Registrar, manifest: KvManifest) => void
+
+const allParts: readonly Part[] = [
+  declareWrites,
+  declareScans,
+  declareTransactions,
+  declareConveniences,
+  declareCalls,
+  declareWatches,
+  declareExpiry,
+  declareDerivedWrites,
+  declareStore,
+]
 
 let testCount = 0
 
 /** Registers the conformance tests for an implementation of the KV interface. */
-export function kvSuite({ describe, it, name, manifest, create }: KvSuiteOptions): void {
+export function kvSuite({ describe, it, name, manifest, create, parts = allParts }: KvSuiteOptions): void {
   const test = (title: string, body: (context: TestContext) => Promise<void>) => {
     it(title, async () => {
       const fixture = await create()
@@ -72,18 +99,11 @@ export function kvSuite({ describe, it, name, manifest, create }: KvSuiteOptions
   }
 
   describe(`KV suite: ${name}`, () => {
-    declareWrites({ describe, test })
-    declareScans({ describe, test })
-    declareTransactions({ describe, test }, manifest)
-    declareConveniences({ describe, test }, manifest)
-    declareCalls({ describe, test }, manifest)
-    declareWatches({ describe, test }, manifest)
-    declareExpiry({ describe, test }, manifest)
-    declareStore({ describe, test }, manifest)
+    for (const declare of parts) declare({ describe, test }, manifest)
   })
 }
 
-function required<Part>(part: Part | undefined): Part {
+function required<Value>(part: Value | undefined): Value {
   if (part === undefined)
     throw new Error('The manifest sets `manyClients`, but the fixture does not implement `another`')
   return part

@@ -1,7 +1,6 @@
 /** The KV suite's tests of the methods that Store adds to KV: `view`, `updateMany`, `touch` and `clear`. */
 
 import assert from 'node:assert/strict'
-import type { UpdateOptions } from '../../../src/kv/kv.js'
 import type { Store } from '../../../src/view/store.js'
 import {
   assertEntry,
@@ -93,57 +92,6 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
         )
       }
       assert.deepEqual(await kv.getMany([colocated('a'), colocated('b')]), [undefined, undefined])
-    })
-  })
-
-  describe('an update of an expiring key', () => {
-    const permanent = { ttlMs: Number.POSITIVE_INFINITY }
-    type Update = (kv: Store, key: Uint8Array, options?: UpdateOptions) => Promise<unknown>
-    const updates: Record<string, Update> = {
-      update: (kv, key, options) => kv.update(key, () => 'new', options),
-      updateMany: (kv, key, options) => kv.updateMany([key], () => ['new'], options),
-    }
-
-    for (const [name, update] of Object.entries(updates))
-      test(`by ${name} must say what becomes of the expiry`, async (context) => {
-        const kv = storeOf(context)
-        const key = context.colocated('a')
-        await kv.put(key, 'old', { ttlMs: longMs })
-        for (const options of [undefined, { ttlMs: undefined }, { keepExpiry: false }])
-          await assertInvalid(update(kv, key, options), 'EXPIRY_REQUIRED')
-        assertEntry(await kv.get(key), 'old', 1)
-        await update(kv, key, { keepExpiry: true, ttlMs: 3 * longMs })
-        assertEntry(await kv.get(key), 'new', 2)
-        assert((await kv.ttlMs(key))! <= longMs)
-        await update(kv, key, permanent)
-        await update(kv, key)
-        await update(kv, key, { keepExpiry: true, ttlMs: longMs })
-        assert.equal(await kv.ttlMs(key), Number.POSITIVE_INFINITY)
-        await kv.delete(key)
-        await update(kv, key, { keepExpiry: true, ttlMs: longMs })
-        assert((await kv.ttlMs(key))! <= longMs)
-      })
-
-    test('keeps its lease', async (context) => {
-      const kv = storeOf(context)
-      const key = context.colocated('a')
-      const lease = kv.lease({ ttlMs: longMs })
-      await kv.put(key, 'old', { lease })
-      await assertInvalid(
-        kv.update(key, () => 'new'),
-        'EXPIRY_REQUIRED',
-      )
-      assertEntry(await kv.update(key, () => 'new', { keepExpiry: true }), 'new', 2)
-      await lease.revoke()
-      assert.equal(await kv.get(key), undefined)
-    })
-
-    test('needs no option to delete the key or to leave it', async (context) => {
-      const kv = storeOf(context)
-      const key = context.colocated('a')
-      await kv.put(key, 'old', { ttlMs: longMs })
-      assertEntry(await kv.update(key, () => undefined), 'old', 1)
-      assert.equal(await kv.update(key, () => null), undefined)
     })
   })
 

@@ -35,6 +35,7 @@ import {
   type PagePosition,
   type Remaining,
 } from '../../../kv/transactions/backend.js'
+import { expiryRuleVersion } from '../../../protocol/entries/expiry.js'
 import { type Footprint, withoutSums } from '../../../protocol/keys/footprint.js'
 import { Consistency } from '../../../protocol/messages/kv-protocol.js'
 import type { ClientContext } from '../client-context.js'
@@ -145,11 +146,12 @@ export class ClusterCoordinator implements Coordinator {
   }
 
   #scanSource(onPage: (position: PagePosition) => void): ScanSource {
-    const { limits, shardsByGroup, sender } = this.#context
-    const fetch: ScanSource['fetch'] = async (group, request) => {
+    const { limits, shardsByGroup, sender, router } = this.#context
+    const fetch: ScanSource['fetch'] = async (group, wanted) => {
+      const request = { ...wanted, asksExpiry: router.protocolVersion >= expiryRuleVersion }
       const query = { group, consistency: Consistency.tracked, onPosition: undefined }
       const page = await this.#window.send(() => sender.send(new ScanOperation(query, request), this.#remaining()))
-      onPage({ group, index: page.appliedIndex, shards: request.shards! })
+      onPage({ group, index: page.appliedIndex, shards: request.shards!, isPermanent: page.isPermanent })
       return page
     }
     return { limits, shardsByGroup, fetch }
