@@ -42,9 +42,40 @@ export function copyOf(bytes: Uint8Array): Buffer {
   return copy
 }
 
+/**
+ * Returns the same bytes in memory that holds little else. Whatever keeps bytes for longer than one call passes them
+ * through this function, because a view keeps its whole buffer alive: a received frame, or one of the blocks of 64 KiB
+ * from which Node.js cuts every small Buffer, also that of `Buffer.from` and `copyOf`. The result may be the argument.
+ */
+export function ownBytes(bytes: Uint8Array): Buffer {
+  if (bytes.buffer.byteLength <= 1.25 * bytes.length) return asBuffer(bytes)
+  const own = Buffer.allocUnsafeSlow(bytes.length)
+  own.set(bytes)
+  return own
+}
+
 /** Converts bytes to a string with one UTF-16 code unit per byte, which sorts like the bytes and is a fast Map key. */
 export function toLatin1(bytes: Uint8Array): string {
   return asBuffer(bytes).toString('latin1')
+}
+
+/** Bytes in the form that is cheapest to keep: a Latin-1 string if they are few, and otherwise `ownBytes`. */
+export type KeptBytes = string | Uint8Array
+
+/** More bytes than this are kept outside the heap. */
+export const maxTextBytes = 2048
+
+/**
+ * Like `ownBytes`, for a holder of many values. A string is one object, which the garbage collector moves and frees
+ * cheaply. A small buffer with memory of its own takes several times as long to create.
+ */
+export function toKept(bytes: Uint8Array): KeptBytes {
+  return bytes.length <= maxTextBytes ? toLatin1(bytes) : ownBytes(bytes)
+}
+
+/** The inverse of `toKept`. The result may share its memory with the argument. */
+export function fromKept(kept: KeptBytes): Uint8Array {
+  return typeof kept === 'string' ? fromLatin1(kept) : kept
 }
 
 /** Up to this length, a loop copies a string faster than a call into Node.js does. */

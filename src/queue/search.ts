@@ -5,7 +5,7 @@
  * Invariant: the delayed jobs of a lane cost at most one page, however many there are.
  */
 
-import { asBuffer } from '../base/bytes.js'
+import { asBuffer, type KeptBytes, toKept } from '../base/bytes.js'
 import { isTransient } from '../base/retry.js'
 import type { KeyLike, KeyValue } from '../kv/kv.js'
 import type { Partition } from '../kv/partitions.js'
@@ -20,8 +20,8 @@ export interface Candidate extends JobKey {
   readonly partition: number
   readonly version: number
   readonly revision: number
-  /** The job with its value, which saves the claim a read. Large jobs are not kept in memory. */
-  readonly entry: KeyValue | undefined
+  /** The job's value, which saves the claim a read. Large jobs are not kept in memory. */
+  readonly value: KeptBytes | undefined
   /** The cached result of `Rivals.affinityOf`. */
   affinity: number | undefined
 }
@@ -148,8 +148,8 @@ function jobOf(records: QueueRecords, { key }: KeyValue): JobKey {
 
 export function candidateOf(job: JobKey, partition: number, stored: KeyValue): Candidate {
   const { key, id, kind, lane, priority, isInSecondLane, maxWaitMs, dueMs, rank } = job
-  const { version, revision, value } = stored
-  const entry = value.length > 0 && value.length <= maxKeptValueBytes ? stored : undefined
+  const { version, revision } = stored
+  const value = stored.value.length > 0 && stored.value.length <= maxKeptValueBytes ? toKept(stored.value) : undefined
   const affinity = undefined
   return {
     key,
@@ -164,7 +164,7 @@ export function candidateOf(job: JobKey, partition: number, stored: KeyValue): C
     partition,
     version,
     revision,
-    entry,
+    value,
     affinity,
   }
 }

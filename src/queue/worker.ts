@@ -12,6 +12,7 @@
  */
 
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
+import { fromKept, toBytes } from '../base/bytes.js'
 import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError, LeaseLostError, NoSpaceError } from '../base/errors.js'
 import { waitShape } from '../base/options/option-kinds.js'
@@ -332,9 +333,12 @@ export class QueueWorker implements AsyncDisposable {
   async #claim(task: Task, candidate: Candidate): Promise<Claim | TooEarly | null> {
     const context = this.#context
     const { records, runtime, settings, outcomes, outcomeWriter, closing: signal } = context
+    const { key, value, version, revision } = candidate
     const entry =
-      candidate.entry ?? (await this.#awaitStore(task, candidate, records.kv.get(candidate.key, { signal })))
-    if (entry?.revision !== candidate.revision) return null
+      value === undefined
+        ? await this.#awaitStore(task, candidate, records.kv.get(key, { signal }))
+        : { key: toBytes(key), value: fromKept(value), version, revision }
+    if (entry?.revision !== revision) return null
     const record = decodeUnclaimed(records, entry)
     const outcome = outcomes.exhausted(candidate, record)
     if (outcome !== null) {

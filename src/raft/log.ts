@@ -7,7 +7,9 @@
  * 3. Truncation shortens the terms and the tail together (hazard D2.16).
  * 4. `evict` limits the tail's size in bytes. It drops entries from the front, and only up to the index that its caller
  *    allows.
+ * 5. The tail keeps alive little more than it counts, because its entries share memory only with their neighbors.
  */
+import { ownBytes } from '../base/bytes.js'
 import { CorruptionError } from '../base/errors.js'
 import { invariant } from './invariant.js'
 import { type Entry, EntryKind, type TermRun } from './types.js'
@@ -15,10 +17,20 @@ import { type Entry, EntryKind, type TermRun } from './types.js'
 /** The bytes that each entry counts for in addition to its data, so that limits also apply to empty entries. */
 export const entryOverheadBytes = 32
 
-/** The size of an entry for the purpose of all byte limits. */
+/** The size of an entry for the limits on what is sent, stored and uncommitted. */
 export function entryBytes(entry: Entry): number {
   return entry.data.length + entryOverheadBytes
 }
+
+/** The memory of an entry in the tail. Its objects outweigh the data of a small write. */
+export function tailBytesOf(entry: Entry): number {
+  return entry.data.length + 176
+}
+
+/** The size of the blocks into which the data of small entries is copied. */
+const blockBytes = 32 * 1024
+/** Larger data gets memory of its own, so that at most an eighth of a block stays unused. */
+const maxSharedBytes = blockBytes / 8
 
 /** The placeholder for an evicted entry until the array is compacted. */
 const evicted: Entry = { term: 0, index: 0, kind: EntryKind.noop, data: new Uint8Array(0) }
@@ -45,6 +57,8 @@ export class RaftLog {
   #tailHead = 0
   #tailFirstIndex: number
   #tailBytes = 0
+  #block = Buffer.alloc(0)
+  #blockUsed = 0
 
   constructor(options: RaftLogOptions) {
     this.#snapshotIndex = options.snapshotIndex
@@ -106,7 +120,7 @@ export class RaftLog {
     return this.#tailFirstIndex
   }
 
-  /** The bytes of the entries held in memory. */
+  /** The memory of the entries in the tail. */
   get tailBytes(): number {
     return this.#tailBytes
   }
@@ -165,9 +179,24 @@ export class RaftLog {
       this.#runTerms.push(entry.term)
       this.#runFirstIndexes.push(entry.index)
     }
-    this.#tail.push(entry)
-    this.#tailBytes += entryBytes(entry)
-    this.#lastIndex = entry.index
+    const { term, index, kind, data } = entry
+    this.#tail.push({ term, index, kind, data: this.#keep(data) })
+    this.#tailBytes += tailBytesOf(entry)
+    this.#lastIndex = index
+  }
+
+  /** Entries are evicted in order, so they can share blocks. That saves each write an allocation in each replica. */
+  #keep(data: Uint8Array): Uint8Array {
+    if (data.length === 0) return evicted.data
+    if (data.length > maxSharedBytes) return ownBytes(data)
+    if (this.#blockUsed + data.length > this.#block.length) {
+      this.#block = Buffer.allocUnsafeSlow(blockBytes)
+      this.#blockUsed = 0
+    }
+    const start = this.#blockUsed
+    this.#block.set(data, start)
+    this.#blockUsed += data.length
+    return this.#block.subarray(start, this.#blockUsed)
   }
 
   /** Discards all entries from an index on. */
@@ -189,7 +218,7 @@ export class RaftLog {
       return
     }
     const keptSlots = this.#tailHead + (fromIndex - this.#tailFirstIndex)
-    for (let slot = keptSlots; slot < this.#tail.length; slot++) this.#tailBytes -= entryBytes(this.#tail[slot]!)
+    for (let slot = keptSlots; slot < this.#tail.length; slot++) this.#tailBytes -= tailBytesOf(this.#tail[slot]!)
     this.#tail.length = keptSlots
   }
 
@@ -272,7 +301,7 @@ export class RaftLog {
   #evictFirst(): void {
     // After a restart the tail is empty and starts after the last index.
     if (this.#tailHead < this.#tail.length) {
-      this.#tailBytes -= entryBytes(this.#tail[this.#tailHead]!)
+      this.#tailBytes -= tailBytesOf(this.#tail[this.#tailHead]!)
       this.#tail[this.#tailHead] = evicted
       this.#tailHead++
     }

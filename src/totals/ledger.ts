@@ -7,7 +7,7 @@
  * 2. After each write, the sums of a generation are exactly those of its contributions. Applying a change twice is
  *    therefore harmless.
  */
-import { asBuffer, fromLatin1 } from '../base/bytes.js'
+import { asBuffer, fromLatin1, ownBytes } from '../base/bytes.js'
 import { QuorateError } from '../base/errors.js'
 import { backoff, retry } from '../base/retry.js'
 import type { BatchOperation, KeyValue } from '../kv/kv.js'
@@ -52,7 +52,7 @@ export class Ledger {
     this.#definition = definition
     this.#signal = signal
     this.record = ownRecordOf(definition, entry)
-    this.#stored = entry!.value
+    this.#stored = ownBytes(entry!.value)
   }
 
   /** The number of keys in a page of a build, and of changes after which a step takes no further transaction. */
@@ -79,7 +79,7 @@ export class Ledger {
     // An earlier attempt may have succeeded without a reply.
     if (!succeeded && !value.equals((results[0] as KeyValue | undefined)?.value ?? Buffer.alloc(0))) throw superseded
     this.record = record
-    this.#stored = value
+    this.#stored = ownBytes(value)
   }
 
   async apply(step: Step): Promise<void> {

@@ -1,6 +1,6 @@
 /** Tests the core's log by comparing it with a plain array. */
 import { expect } from 'chai'
-import { entryBytes, RaftLog } from '../../src/raft/log.js'
+import { entryBytes, RaftLog, tailBytesOf } from '../../src/raft/log.js'
 import { type Entry, EntryKind } from '../../src/raft/types.js'
 import { fc } from '../support/fast-check.js'
 import { entriesAsRuns, logOf } from './support/entries.js'
@@ -56,7 +56,7 @@ describe('raft log', () => {
               const limit = lastIndex() - step.limit
               log.evict(limit, step.evict)
               const size = () =>
-                model.slice(tailFirst - snapshotIndex - 1).reduce((sum, entry) => sum + entryBytes(entry), 0)
+                model.slice(tailFirst - snapshotIndex - 1).reduce((sum, entry) => sum + tailBytesOf(entry), 0)
               while (size() > step.evict && tailFirst <= limit) tailFirst++
             }
             expect(log.lastIndex).to.equal(lastIndex())
@@ -71,8 +71,10 @@ describe('raft log', () => {
             if (snapshotIndex > 0) expect(log.termAt(snapshotIndex - 1)).to.equal(undefined)
             const inMemory = model.slice(tailFirst - snapshotIndex - 1)
             expect(log.entries(tailFirst, lastIndex(), Number.POSITIVE_INFINITY)).to.deep.equal(inMemory)
-            expect(log.tailBytes).to.equal(inMemory.reduce((sum, entry) => sum + entryBytes(entry), 0))
-            expect(log.bytesBetween(tailFirst, lastIndex())).to.equal(log.tailBytes)
+            expect(log.tailBytes).to.equal(inMemory.reduce((sum, entry) => sum + tailBytesOf(entry), 0))
+            expect(log.bytesBetween(tailFirst, lastIndex())).to.equal(
+              inMemory.reduce((sum, entry) => sum + entryBytes(entry), 0),
+            )
             expect(log.entries(tailFirst - 1, lastIndex(), 1000)).to.deep.equal([])
             for (const limitTerm of [term - 1, term]) {
               const below = model.filter((entry) => entry.term <= limitTerm && entry.index <= lastIndex() - 1).at(-1)

@@ -56,7 +56,7 @@ const belowNode = [
 const layerRules: Readonly<Record<string, LayerRule>> = {
   base: { sources: [], packages: ['node:', '@msgpack/msgpack'] },
   transport: { sources: ['base'], packages: ['node:', '@msgpack/msgpack'] },
-  raft: { sources: ['base/codec.ts', 'base/errors.ts', 'base/node-id.ts'], packages: [] },
+  raft: { sources: ['base/bytes.ts', 'base/codec.ts', 'base/errors.ts', 'base/node-id.ts'], packages: [] },
   snapshot: {
     sources: ['base', 'transport', 'raft'],
     packages: ['node:', '@msgpack/msgpack', 'p-queue'],

@@ -9,7 +9,7 @@
  *    limit is not executed on any replica, and its client retries it.
  */
 
-import { toLatin1 } from '../../base/bytes.js'
+import { maxTextBytes, toLatin1 } from '../../base/bytes.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -36,7 +36,7 @@ import type { ExpiryIndex } from './expiry-index.js'
 import type { Guards } from './guards.js'
 import type { KeyWriter } from './key-writer.js'
 import type { SessionRecord } from './records/session-record.js'
-import { maxTextBytes, ValueRecord } from './records/value-record.js'
+import { ValueRecord } from './records/value-record.js'
 import type { Restoration } from './restoration.js'
 import { retryResult } from './sessions.js'
 import { incrementRevision, type ShardState, type ShardStates } from './shard-states.js'

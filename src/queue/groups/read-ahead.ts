@@ -7,6 +7,7 @@
  * 2. Its size is limited. When it is full, further groups do without it until it is emptied.
  */
 
+import { ownBytes } from '../../base/bytes.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { JobKey } from '../records.js'
 
@@ -51,7 +52,6 @@ export class ReadAhead {
     this.#groups.delete(group)
     if (jobs.length === 0 || this.#groups.size >= maxGroups || jobs.some(({ value }) => value.length > maxValueBytes))
       return
-    // A value may be a view of a much larger buffer.
-    this.#groups.set(group, { from, jobs: jobs.map((job) => ({ ...job, value: Uint8Array.from(job.value) })) })
+    this.#groups.set(group, { from, jobs: jobs.map((job) => ({ ...job, value: ownBytes(job.value) })) })
   }
 }

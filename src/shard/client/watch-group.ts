@@ -13,6 +13,7 @@
  * 5. Every poll and sync carries the claims of the positions that it serves, so no watch mixes two histories.
  */
 import { inBackground } from '../../base/background.js'
+import { toKept } from '../../base/bytes.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
 import { RefusedError } from '../../base/errors.js'
@@ -399,7 +400,7 @@ export class WatchGroup {
     if (watches.length === 0) return this.#hub.onUnmatchedEvent()
     // A value that stays in a buffer is copied, because it is a view of a frame that contains many others.
     const isKept = event.value !== null && watches.some((watch) => !watch.takesBatches)
-    const copy = isKept ? { ...event, value: Buffer.from(event.value) } : event
+    const copy = isKept ? { ...event, value: toKept(event.value) } : event
     for (const watch of watches) {
       const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
       if (!isActive) continue

@@ -1,7 +1,13 @@
 /** The interfaces between the parts of a client's watches: the stream of each watch, the hub, and the group pollers. */
+import type { KeptBytes } from '../../base/bytes.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { RangeIndex } from '../../protocol/keys/range-index.js'
 import type { HistoryEvent, OldestPosition, WatchPage, WatchRequest } from '../../protocol/messages/watch-protocol.js'
+
+/** An event in a watch's buffer. */
+export interface BufferedEvent extends Omit<HistoryEvent, 'value'> {
+  readonly value: KeptBytes | null
+}
 
 /** A watch, as the hub and the group pollers see it. WatchStream implements it. */
 export interface WatchSubscriber {
@@ -12,7 +18,7 @@ export interface WatchSubscriber {
   /** Returns the shards of a group that may contain keys of the watched range. */
   shardsOf(group: number): readonly number[]
   /** Buffers an event. Each event is delivered once, and the events of a transaction are delivered consecutively. */
-  push(group: number, shard: number, event: HistoryEvent): void
+  push(group: number, shard: number, event: BufferedEvent): void
   /** Wakes the consumer if it is waiting for an event. */
   wake(): void
   /** Called when a group has reported the revisions at which the watch starts. */

@@ -11,7 +11,7 @@
  *    and groups before that.
  */
 
-import { fromLatin1 } from '../../base/bytes.js'
+import { copyOf, fromLatin1, ownBytes } from '../../base/bytes.js'
 import { ClosedError, CompactedError, UnavailableError } from '../../base/errors.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { checkSignal } from '../../kv/calls/kv-arguments.js'
@@ -20,22 +20,23 @@ import type { DecodingWatch, WatchChange, WatchDecoder, WatchEvent, WatchOptions
 import { noRun } from '../../protocol/entries/history-entries.js'
 import { textRangeOf } from '../../protocol/keys/footprint.js'
 import type { KeyRange } from '../../protocol/keys/range-index.js'
-import type { HistoryEvent, OldestPosition } from '../../protocol/messages/watch-protocol.js'
+import type { OldestPosition } from '../../protocol/messages/watch-protocol.js'
 import { revertErrors } from '../../view/reloads.js'
 import { listenForAbort } from './operations.js'
 import { type Cursor, checkCovers, checkIssuer, decodeCursor, encodeCursor, positionsOf } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
 import type { Position, Positions } from './watch-positions.js'
-import type { WatchSubscriber } from './watch-types.js'
+import type { BufferedEvent, WatchSubscriber } from './watch-types.js'
 
 /** A watch is full when it has buffered more than this. */
 const maxBufferedBytes = 4 * 1024 * 1024
-const eventOverheadBytes = 100
+/** The approximate memory of a buffered event besides its key and value. */
+const eventOverheadBytes = 200
 
 interface Transaction {
   readonly shard: number
   readonly revision: number
-  readonly events: HistoryEvent[]
+  readonly events: BufferedEvent[]
   /** Set if a decoder has taken the transaction as a whole. */
   decoded?: readonly unknown[]
 }
@@ -96,11 +97,12 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   #wake: (() => void) | null = null
 
   /** Throws InvalidArgumentError or OverloadedError. */
-  constructor(options: WatchOptions, range: KeyRange, hub: WatchHub, cluster: WatchCluster) {
+  constructor(options: WatchOptions, { gte, lt }: KeyRange, hub: WatchHub, cluster: WatchCluster) {
     checkSignal(options.signal)
     checkRangeOptions(options)
     this.#hub = hub
     this.#cluster = cluster
+    const range = { gte: ownBytes(gte), lt: lt && ownBytes(lt) }
     this.#range = range
     this.#start = options.cursor === undefined ? null : decodeCursor(options.cursor)
     if (cluster.joined === null) this.#checkIssuer()
@@ -191,7 +193,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     if (--this.#unstartedGroups === 0) this.#resolveReady()
   }
 
-  push(group: number, shard: number, event: HistoryEvent): void {
+  push(group: number, shard: number, event: BufferedEvent): void {
     if (this.#start?.skipped.some(([own, revision]) => revision === event.revision && own === shard)) return
     const merged = this.#buffers.get(mergedGroup)
     const { transactions, consumedRevisions } =
@@ -360,8 +362,10 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     const { events, decoded } = transaction
     const at = buffer.consumed
     const isLast = at >= (decoded ?? events).length - 1
+    // A suspended loop still refers to its last event, and the next one may be days away.
+    const isKept = isLast && buffer.transactions.length === 1 && this.#buffers.size === 1
     const event =
-      decoded === undefined ? decode(publicEventOf(events[at]!, isLast)) : (decoded[at] as Event | undefined)
+      decoded === undefined ? decode(publicEventOf(events[at]!, isLast, isKept)) : (decoded[at] as Event | undefined)
     buffer.consumed++
     if (isLast) this.#endTransaction(group, buffer)
     return event
@@ -470,13 +474,16 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
 
 publicMethods(WatchStream.prototype, { except: ['consume', 'take', 'sync'] })
 
-function publicEventOf({ key, value, version, revision }: HistoryEvent, isLast: boolean): WatchChange {
-  if (value === null) return { type: 'delete', key: fromLatin1(key), revision, isLast }
+function publicEventOf(event: BufferedEvent, isLast: boolean, isKept = false): WatchChange {
+  const { version, revision } = event
+  const key = isKept ? ownBytes(fromLatin1(event.key)) : fromLatin1(event.key)
+  if (event.value === null) return { type: 'delete', key, revision, isLast }
   // Copy the value, which other watches share.
-  return { type: 'put', key: fromLatin1(key), value: Buffer.from(value), version, revision, isLast }
+  const value = typeof event.value === 'string' ? fromLatin1(event.value) : copyOf(event.value)
+  return { type: 'put', key, value: isKept ? ownBytes(value) : value, version, revision, isLast }
 }
 
 const changesOf = ({ events }: Transaction): WatchChange[] =>
   events.map((event, at) => publicEventOf(event, at === events.length - 1))
 
-const sizeOf = ({ key, valueBytes }: HistoryEvent): number => key.length + valueBytes + eventOverheadBytes
+const sizeOf = ({ key, valueBytes }: BufferedEvent): number => key.length + valueBytes + eventOverheadBytes

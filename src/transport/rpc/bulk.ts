@@ -19,6 +19,7 @@
  * 6. Stream ids are unique across all peers, because an acknowledgement may arrive from an address other than the one
  *    to which the chunks were sent.
  */
+import { ownBytes } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
 import { backoff } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -445,8 +446,7 @@ export class IncomingStreams {
         this.#refuse(stream)
         return
       }
-      // Copy a small view, which would otherwise keep its whole buffer alive.
-      stream.chunks.set(index, data.length * 2 < data.buffer.byteLength ? Uint8Array.prototype.slice.call(data) : data)
+      stream.chunks.set(index, ownBytes(data))
       stream.bytes += data.length
       this.#bufferedBytes += cost
       reassembly.bytes += cost

@@ -4,7 +4,7 @@
  * Invariant: the positions of a value in an index depend only on its key and its stored bytes.
  */
 
-import { copyOf, fromLatin1 } from '../../base/bytes.js'
+import { copyOf, fromLatin1, ownBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
@@ -79,7 +79,7 @@ export class IndexSet {
     this.format = format
     this.declared = declared
     this.root = rootOf(format.encodedPrefix)
-    this.catalogKey = fromLatin1(this.root)
+    this.catalogKey = ownBytes(fromLatin1(this.root))
   }
 
   get cachedCatalog(): Catalog | undefined {

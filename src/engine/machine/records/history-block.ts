@@ -13,6 +13,7 @@
 
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
+import { maxVarintBytes } from '../../../base/varint.js'
 import { ChangeKind, putKindOf, readChange, skipChange, writeChangeHead } from '../../../protocol/entries/change.js'
 import type { HistoryEvent } from '../../../protocol/messages/watch-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
@@ -44,7 +45,7 @@ export class HistoryBlock implements StateRecord {
   #marks: Mark[] = []
   #sinceMark = 0
 
-  constructor(first: number, last = first, encoded = new Writer(512)) {
+  constructor(first: number, last = first, encoded = Writer.withOwnBytes(512)) {
     this.first = first
     this.#last = last
     this.#encoded = encoded
@@ -56,7 +57,7 @@ export class HistoryBlock implements StateRecord {
     const first = reader.varint()
     const last = reader.varint()
     if (last < first) throw new CorruptionError(`A history block has an invalid revision range, ${first} to ${last}`)
-    return new HistoryBlock(first, last, new Writer(reader.remaining).raw(reader.raw(reader.remaining)))
+    return new HistoryBlock(first, last, Writer.withOwnBytes(reader.remaining).raw(reader.raw(reader.remaining)))
   }
 
   /** The revision of the last event. */
@@ -88,7 +89,11 @@ export class HistoryBlock implements StateRecord {
         `The history block from revision ${next.first} cannot follow one that ends at revision ${this.#last}`,
       )
     const bytes = this.#encoded.view()
-    const joined = new HistoryBlock(this.first, next.#last, new Writer(bytes.length + next.#encoded.length).raw(bytes))
+    const joined = new HistoryBlock(
+      this.first,
+      next.#last,
+      Writer.withOwnBytes(bytes.length + next.#encoded.length + maxVarintBytes).raw(bytes),
+    )
     const reader = new Reader(next.#encoded.view())
     // The first event's revision was relative to the start of its block. Re-encode it relative to the preceding event.
     joined.#encoded.varint(next.first + reader.varint() - this.#last)

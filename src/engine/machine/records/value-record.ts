@@ -1,16 +1,8 @@
-/**
- * ValueRecord stores a user's value.
- *
- * A small value is kept as a latin1 string. That is one object, which the garbage collector moves and frees cheaply. A
- * byte view is three objects, and retains the whole frame in which the value arrived.
- */
-import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+/** ValueRecord stores a user's value, in a form that does not retain the frame in which it arrived. */
+import { fromKept, type KeptBytes, toKept, toLatin1 } from '../../../base/bytes.js'
 import { Reader, type Writer } from '../../../base/codec.js'
 import type { StoredExpiry } from '../../../protocol/entries/expiry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
-
-/** Larger values are kept as bytes. */
-export const maxTextBytes = 2048
 
 /** A key's value, with its version, revision and expiry. */
 export class ValueRecord implements StateRecord {
@@ -18,20 +10,19 @@ export class ValueRecord implements StateRecord {
   readonly revision: number
   /** The time at which the key expires, or the id of its lease. Undefined if the key never expires. */
   readonly expiry: StoredExpiry
-  readonly #value: string | Uint8Array
+  readonly #value: KeptBytes
 
   /** `value` may be a latin1 string if it is no longer than `maxTextBytes`. */
   constructor(version: number, revision: number, value: Uint8Array | string, expiry?: StoredExpiry) {
     this.version = version
     this.revision = revision
     this.expiry = expiry
-    this.#value =
-      typeof value === 'string' ? value : value.length <= maxTextBytes ? toLatin1(value) : compactBytes(value)
+    this.#value = typeof value === 'string' ? value : toKept(value)
   }
 
   /** The value as bytes, for occasional reads. `writeValue` is cheaper. */
   get value(): Uint8Array {
-    return typeof this.#value === 'string' ? fromLatin1(this.#value) : this.#value
+    return fromKept(this.#value)
   }
 
   get valueBytes(): number {
@@ -75,9 +66,4 @@ export function readValueFields(bytes: Uint8Array): ValueFields {
 function readStoredExpiry(reader: Reader): StoredExpiry {
   const lease = reader.bytes()
   return lease.length === 0 ? reader.varint() : toLatin1(lease)
-}
-
-/** Returns the bytes, copied if they would otherwise retain a much larger buffer. */
-function compactBytes(value: Uint8Array): Uint8Array {
-  return value.buffer.byteLength <= 2 * value.length ? value : Uint8Array.prototype.slice.call(value)
 }
