@@ -24,16 +24,9 @@ const utf8Decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 export class Writer {
   #buffer: Buffer
   #length = 0
-  readonly #allocate: (bytes: number) => Buffer
 
-  constructor(initialBytes = 256, allocate: (bytes: number) => Buffer = Buffer.allocUnsafe) {
-    this.#allocate = allocate
-    this.#buffer = allocate(initialBytes)
-  }
-
-  /** Creates a writer that is kept for long, and therefore takes no memory from the pool of Node.js (see `ownBytes`). */
-  static withOwnBytes(initialBytes: number): Writer {
-    return new Writer(initialBytes, Buffer.allocUnsafeSlow)
+  constructor(initialBytes = 256) {
+    this.#buffer = Buffer.allocUnsafe(initialBytes)
   }
 
   /** The number of bytes written so far. */
@@ -50,7 +43,7 @@ export class Writer {
   reserve(bytes: number): void {
     const needed = this.#length + bytes
     if (needed <= this.#buffer.length) return
-    const grown = this.#allocate(Math.max(needed, this.#buffer.length * 2))
+    const grown = Buffer.allocUnsafe(Math.max(needed, this.#buffer.length * 2))
     this.#buffer.copy(grown, 0, 0, this.#length)
     this.#buffer = grown
   }
@@ -124,7 +117,7 @@ export class Writer {
   /** Returns the written bytes, which the caller then owns. The writer starts again with a new, empty buffer. */
   finish(): Uint8Array {
     const result = this.#buffer.subarray(0, this.#length)
-    this.#buffer = this.#allocate(256)
+    this.#buffer = Buffer.allocUnsafe(256)
     this.#length = 0
     return result
   }

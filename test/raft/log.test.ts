@@ -159,4 +159,22 @@ describe('raft log', () => {
     expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('is below the Raft snapshot')
     expect(make([], 1, 2, 1)).to.throw('before its Raft snapshot')
   })
+
+  for (const size of [1, 100, 3000, 4097, 30_000, 100_000])
+    it(`keeps little more memory than its limit for entries of ${size} bytes that are views of large frames`, () => {
+      const log = emptyLog()
+      const limit = 256 * 1024
+      const count = Math.ceil((2 * limit) / (size + 100))
+      const frame = new Uint8Array(limit * 4)
+      for (let index = 1; index <= count; index++) {
+        log.append({ term: 1, index, kind: EntryKind.command, data: frame.subarray(0, size).fill(index) })
+        log.evict(index, limit)
+      }
+      const tail = log.entries(log.tailFirstIndex, count, Number.POSITIVE_INFINITY)
+      const buffers = [...new Set(tail.map(({ data }) => data.buffer))]
+      const bufferBytes = buffers.reduce((sum, { byteLength }) => sum + byteLength, 0)
+      // V8 needs about 160 bytes for an entry and its view.
+      expect(bufferBytes + 160 * tail.length).to.be.within(limit / 2, 1.4 * limit)
+      expect(tail.every(({ index, data }) => Buffer.alloc(size, index % 256).equals(data))).to.equal(true)
+    })
 })

@@ -43,14 +43,14 @@ export function oldBytesAddedBy(work: () => void): number {
  * Bytes of the heap and of buffers that are still in use. Another thread frees large buffers some time after a
  * collection, so this measures until the figure stops falling.
  */
-export async function usedBytes(): Promise<number> {
+export async function usedBytes({ withHeap = true } = {}): Promise<number> {
   let lowest = Number.POSITIVE_INFINITY
   for (;;) {
     collectGarbage()
     await new Promise((resolve) => setTimeout(resolve, 5))
     collectGarbage()
     const { heapUsed, arrayBuffers } = process.memoryUsage()
-    const used = heapUsed + arrayBuffers
+    const used = (withHeap ? heapUsed : 0) + arrayBuffers
     if (used > lowest - 64 * 1024) return Math.min(used, lowest)
     lowest = used
   }

@@ -398,9 +398,7 @@ export class WatchGroup {
   #deliver(shard: number, start: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
     const watches = this.#hub.index.find(event.key)
     if (watches.length === 0) return this.#hub.onUnmatchedEvent()
-    // A value that stays in a buffer is copied, because it is a view of a frame that contains many others.
-    const isKept = event.value !== null && watches.some((watch) => !watch.takesBatches)
-    const copy = isKept ? { ...event, value: toKept(event.value) } : event
+    const copy = { ...event, value: event.value && toKept(event.value) }
     for (const watch of watches) {
       const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
       if (!isActive) continue

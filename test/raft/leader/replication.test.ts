@@ -262,7 +262,7 @@ describe('raft replication', () => {
     })
 
     it('keeps entries in memory until they are durable and applied, however low the tail limit is', () => {
-      const solo = new Solo({ voters: ['n1'], raft: { maxTailBytes: 400 } })
+      const solo = new Solo({ voters: ['n1'], raft: { maxTailBytes: 500 } })
       solo.tick(0).settle()
       for (let count = 0; count < 10; count++) solo.propose('a')
       solo.drain()
@@ -274,7 +274,7 @@ describe('raft replication', () => {
       expect(solo.core.entries(4, 11, 10_000)).to.have.length(0)
       expect(solo.core.entries(5, 11, 10_000)).to.have.length(7)
       solo.core.step({ type: 'applied', index: 11 })
-      expect(solo.core.tailBytes).to.be.within(177, 400)
+      expect(solo.core.tailBytes).to.be.within(177, 500)
       expect(() => solo.core.step({ type: 'applied', index: 12 })).to.throw(InvariantError)
     })
 

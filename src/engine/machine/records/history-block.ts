@@ -4,13 +4,14 @@
  * Invariants:
  * 1. All events of one revision (a transaction) are in the same block.
  * 2. A block holds every event from revision `first` to `last`, and blocks follow each other without gaps.
- * 3. A block is immutable once it has been passed to the state store. To extend it, a longer block replaces it.
+ * 3. A block is sealed before it is passed to the state store. To extend it, a longer block replaces it.
  *
  * Events are encoded as they are applied. Bytes cost the garbage collector nothing, whereas one object per event, with
  * the records that it would retain, costs a third of the put throughput. A reader decodes from the last mark before the
  * events that it wants.
  */
 
+import { copyOf, fromKept, type KeptBytes, toKept } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { maxVarintBytes } from '../../../base/varint.js'
@@ -40,12 +41,13 @@ export class HistoryBlock implements StateRecord {
   readonly isRarelyRead = true
   readonly first: number
   #last: number
-  #encoded: Writer
+  /** A writer until the block is sealed. */
+  #encoded: Writer | KeptBytes
   /** Sorted by offset. The start of the block needs no mark. */
   #marks: Mark[] = []
   #sinceMark = 0
 
-  constructor(first: number, last = first, encoded = Writer.withOwnBytes(512)) {
+  constructor(first: number, last = first, encoded: Writer | KeptBytes = new Writer(512)) {
     this.first = first
     this.#last = last
     this.#encoded = encoded
@@ -57,7 +59,7 @@ export class HistoryBlock implements StateRecord {
     const first = reader.varint()
     const last = reader.varint()
     if (last < first) throw new CorruptionError(`A history block has an invalid revision range, ${first} to ${last}`)
-    return new HistoryBlock(first, last, Writer.withOwnBytes(reader.remaining).raw(reader.raw(reader.remaining)))
+    return new HistoryBlock(first, last, toKept(copyOf(reader.raw(reader.remaining))))
   }
 
   /** The revision of the last event. */
@@ -69,9 +71,19 @@ export class HistoryBlock implements StateRecord {
     return this.#encoded.length + 64
   }
 
-  /** Appends an event. It must not be called after the block has been passed to the store. */
+  get #bytes(): Uint8Array {
+    return this.#encoded instanceof Writer ? this.#encoded.view() : fromKept(this.#encoded)
+  }
+
+  /** Ends the block, and gives up the writer's memory, which is pooled or has room to spare. */
+  seal(): this {
+    if (this.#encoded instanceof Writer) this.#encoded = toKept(this.#encoded.view())
+    return this
+  }
+
+  /** Appends an event to a block that is not sealed. */
   add(key: string, record: ValueRecord | null, revision: number, withExpiry = false): void {
-    const encoded = this.#encoded
+    const encoded = this.#encoded as Writer
     if (this.#sinceMark++ === eventsPerMark) {
       this.#marks.push({ before: this.#last, offset: encoded.length })
       this.#sinceMark = 1
@@ -88,19 +100,16 @@ export class HistoryBlock implements StateRecord {
       throw new CorruptionError(
         `The history block from revision ${next.first} cannot follow one that ends at revision ${this.#last}`,
       )
-    const bytes = this.#encoded.view()
-    const joined = new HistoryBlock(
-      this.first,
-      next.#last,
-      Writer.withOwnBytes(bytes.length + next.#encoded.length + maxVarintBytes).raw(bytes),
-    )
-    const reader = new Reader(next.#encoded.view())
+    const bytes = this.#bytes
+    const writer = new Writer(bytes.length + next.#encoded.length + maxVarintBytes).raw(bytes)
+    const joined = new HistoryBlock(this.first, next.#last, writer)
+    const reader = new Reader(next.#bytes)
     // The first event's revision was relative to the start of its block. Re-encode it relative to the preceding event.
-    joined.#encoded.varint(next.first + reader.varint() - this.#last)
-    const shift = joined.#encoded.length - reader.position
-    joined.#encoded.raw(reader.raw(reader.remaining))
+    writer.varint(next.first + reader.varint() - this.#last)
+    const shift = writer.length - reader.position
+    writer.raw(reader.raw(reader.remaining))
     // A local store extends a block with each flush, and would otherwise give every event a mark.
-    if (joined.#encoded.length < minMarkedBytes) return joined
+    if (writer.length < minMarkedBytes) return joined
     joined.#marks = [
       ...this.#marks,
       { before: this.#last, offset: bytes.length },
@@ -110,12 +119,12 @@ export class HistoryBlock implements StateRecord {
   }
 
   encode(writer: Writer): void {
-    writer.u8(formatVersion).varint(this.first).varint(this.#last).raw(this.#encoded.view())
+    writer.u8(formatVersion).varint(this.first).varint(this.#last).raw(this.#bytes)
   }
 
   /** Visits the events after revision `after`, in order. Returns false if the visitor stopped. */
   visit(after: number, visitor: EventVisitor): boolean {
-    return this.#walk(after, (revision, reader) => {
+    return this.#walk(this.#bytes, after, (revision, reader) => {
       const { key, value, version } = readChange(reader)
       return visitor({ revision, key, value, valueBytes: value?.length ?? 0, version })
     })
@@ -123,8 +132,8 @@ export class HistoryBlock implements StateRecord {
 
   /** Like `visit`, but passes each event as an encoded change. */
   visitEncoded(after: number, visitor: (revision: number, change: Uint8Array) => boolean): boolean {
-    const bytes = this.#encoded.view()
-    return this.#walk(after, (revision, reader) => {
+    const bytes = this.#bytes
+    return this.#walk(bytes, after, (revision, reader) => {
       const start = reader.position
       skipChange(reader)
       return visitor(revision, bytes.subarray(start, reader.position))
@@ -132,9 +141,9 @@ export class HistoryBlock implements StateRecord {
   }
 
   /** `consume` must read one change. */
-  #walk(after: number, consume: (revision: number, reader: Reader) => boolean): boolean {
+  #walk(bytes: Uint8Array, after: number, consume: (revision: number, reader: Reader) => boolean): boolean {
     const mark = this.#markBefore(after)
-    const reader = new Reader(this.#encoded.view(), mark?.offset ?? 0)
+    const reader = new Reader(bytes, mark?.offset ?? 0)
     let revision = mark?.before ?? this.first
     while (reader.remaining > 0) {
       revision += reader.varint()

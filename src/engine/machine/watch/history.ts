@@ -297,7 +297,7 @@ export class WatchHistory {
     history.stored.push({ first: merged.first, last: merged.last, bytes })
     this.#addStoredBytes(history, bytes)
     history.tail = bytes < joinBytes ? merged : undefined
-    store.set(blockKey(shard, merged.first), merged)
+    store.set(blockKey(shard, merged.first), merged.seal())
   }
 
   #trim(): void {
