@@ -103,6 +103,7 @@ const detectors = new WeakMap<Runtime, SleepDetector>()
 
 /** Calls the listener soon after the machine resumes from a suspension, whose duration timers do not count. */
 export function onWake(runtime: Runtime, listener: () => void): Cancel {
+  if (runtime.isManual) return () => {}
   return detectors.getOrInsertComputed(runtime, () => new SleepDetector(runtime)).add(listener)
 }
 

@@ -15,6 +15,11 @@ export interface StoreContext {
   /** A feature from another installation of the package accepts the store only if it has the same release. */
   readonly release: string
   readonly runtime: Runtime
+  /**
+   * Creates the clock for one kind of periodic upkeep, such as the renewals of a lease. Its timers and all ages that they
+   * renew must use this clock alone. It is `runtime`, except in a store in memory (testing/heartbeats.ts).
+   */
+  readonly heartbeatClock: () => Runtime
   /** Aborts when the store closes. It is for work that may have no call in flight at that time. */
   readonly closing: AbortSignal
   readonly work: StoreWork
@@ -38,11 +43,13 @@ export class Caches {
 export function createContext(
   { runtime, limits, requestTimeoutMs }: Pick<StoreContext, 'runtime' | 'limits' | 'requestTimeoutMs'>,
   closing: AbortSignal,
+  heartbeatClock = () => runtime,
 ): StoreContext {
   const awaitWithin = createAwaitWithin(runtime, requestTimeoutMs, closing)
   return {
     release,
     runtime,
+    heartbeatClock,
     closing,
     work: new StoreWork(),
     limits,

@@ -55,6 +55,7 @@ export class Session {
   readonly #ended = new AbortController()
   /** The prefix of the ids of this session's entries. */
   readonly #id: string
+  readonly #monitorClock: Runtime
   #nextSequence = 0
   /** The number of entries that exist or may exist. */
   #entryCount = 0
@@ -76,7 +77,8 @@ export class Session {
     this.ttlMs = ttlMs
     this.#options = options
     this.#lease = kv.lease(lockDelayMs === 0 ? { ttlMs } : { ttlMs: ttlMs + lockDelayMs, marginMs: lockDelayMs })
-    this.#lastSeenRunning = new HeldTime(runtime)
+    this.#monitorClock = runtime === kv.context.runtime ? kv.context.heartbeatClock() : runtime
+    this.#lastSeenRunning = new HeldTime(this.#monitorClock)
     this.#id = Buffer.from(runtime.randomBytes(randomIdBytes)).toString('hex')
     // Every waiter adds a listener.
     setMaxListeners(0, this.#lease.signal, this.#ended.signal)
@@ -200,28 +202,31 @@ export class Session {
 
   /** Periodically checks that the entries of the held locks still exist and that the store responds. */
   async #monitor(): Promise<void> {
-    const { kv, runtime } = this.#options
+    const clock = this.#monitorClock
     this.#isMonitoring = true
     while (this.#entryCount > 0 && !this.hasEnded) {
-      this.#lastSeenRunning = new HeldTime(runtime)
-      await pause(runtime, this.ttlMs / (this.#isSuspended ? 12 : 3), this.ended).catch(ignore)
+      this.#lastSeenRunning = new HeldTime(clock)
+      await pause(clock, this.ttlMs / (this.#isSuspended ? 12 : 3), this.ended).catch(ignore)
       if (this.hasEnded) break
-      this.#lastSeenRunning = new HeldTime(runtime)
-      const handles = [...this.handles]
-      if (handles.length === 0) continue
-      try {
-        // Each lock is judged by itself, so the single point in time of `getMany` is not needed.
-        const options = { signal: this.ended, timeoutMs: this.ttlMs / 6 }
-        const found = await Promise.all(handles.map(({ key }) => kv.get(key, options)))
-        this.#setSuspended(false)
-        for (const [index, handle] of handles.entries())
-          if (found[index]?.revision !== Number(handle.token) && !this.hasEnded && this.handles.has(handle))
-            handle.markLost('revoked')
-      } catch {
-        if (!this.hasEnded) this.#setSuspended(true)
-      }
+      this.#lastSeenRunning = new HeldTime(clock)
+      if (this.handles.size > 0) await this.#checkHandles()
     }
     this.#isMonitoring = false
+  }
+
+  async #checkHandles(): Promise<void> {
+    const handles = [...this.handles]
+    try {
+      // Each lock is judged by itself, so the single point in time of `getMany` is not needed.
+      const options = { signal: this.ended, timeoutMs: this.ttlMs / 6 }
+      const found = await Promise.all(handles.map(({ key }) => this.#options.kv.get(key, options)))
+      this.#setSuspended(false)
+      for (const [index, handle] of handles.entries())
+        if (found[index]?.revision !== Number(handle.token) && !this.hasEnded && this.handles.has(handle))
+          handle.markLost('revoked')
+    } catch {
+      if (!this.hasEnded) this.#setSuspended(true)
+    }
   }
 
   #setSuspended(isSuspended: boolean): void {

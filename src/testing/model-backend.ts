@@ -26,6 +26,7 @@ import type { KeyRange } from '../protocol/keys/range-index.js'
 import type { KeyResult } from '../protocol/messages/kv-protocol.js'
 import { OperationMetrics } from '../shard/client/operation-metrics.js'
 import { WatchStream } from '../shard/client/watch.js'
+import { Heartbeats } from './heartbeats.js'
 import { type ModelFaults, ModelNetwork } from './model-network.js'
 import { modelClusterId, modelSnapshots } from './model-snapshots.js'
 import { type ModelLease, type ModelLifetime, type ModelRange, type ModelStore, modelKey } from './model-store.js'
@@ -60,10 +61,16 @@ export class ModelBackend implements StoreBackend {
   constructor(options: ModelBackendOptions) {
     const { runtime, store } = options
     this.#options = options
-    this.context = createContext(options, this.#closing.signal)
+    const heartbeats = new Heartbeats(runtime)
+    const stopListening = store.onChange(() => heartbeats.onChange())
+    this.#closing.signal.addEventListener('abort', () => {
+      stopListening()
+      heartbeats.setConnected(false)
+    })
+    this.context = createContext(options, this.#closing.signal, heartbeats.newClock)
     this.store = store
     this.shards = options.shards
-    this.network = new ModelNetwork(this.context, options.network, options.faults, options.retryAfterMs)
+    this.network = new ModelNetwork(this.context, options.network, options.faults, options.retryAfterMs, heartbeats)
     this.turnTimer = turnTimerOf(runtime)
     this.#watches = new ModelWatches(this.context, store, this.network)
     this.snapshots = modelSnapshots({
@@ -221,22 +228,28 @@ export class ModelBackend implements StoreBackend {
     return lease
   }
 
-  readonly changeLease: StoreBackend['changeLease'] = (_shard, { id, ttlMs }, action, wait) =>
-    this.network.call('write', wait, () => this.#applyLeaseAction(modelKey(id), action, ttlMs))
+  readonly changeLease: StoreBackend['changeLease'] = (_shard, lease, action, wait) =>
+    this.network.call('write', wait, () => this.#applyLeaseAction(lease, action))
 
-  #applyLeaseAction(id: string, action: LeaseAction, ttlMs: number): void {
+  #applyLeaseAction({ id: idBytes, ttlMs, runtime }: LeaseHandle, action: LeaseAction): void {
+    const id = modelKey(idBytes)
     const { leases } = this.store
     const network = this.network.runtime
-    const expiry =
-      action === LeaseAction.grant ? (leases.get(id)?.lifetime ?? { endsMs: 0 }) : this.#requireLease(id).lifetime
-    expiry.endsMs = network.nowMs() + ttlMs
-    leases.get(id)?.cancel()
+    // While the renewals sleep, the expiry sleeps with them.
+    const clock = runtime.isManual ? runtime : network
+    const known = action === LeaseAction.grant ? leases.get(id) : this.#requireLease(id)
+    const expiry = known?.lifetime ?? {
+      get endsMs() {
+        return network.nowMs() + (leases.get(id)!.dueMs - clock.nowMs())
+      },
+    }
+    known?.cancel()
     const end = () => {
       leases.delete(id)
       this.store.end(expiry)
     }
     if (action === LeaseAction.revoke) end()
-    else leases.set(id, { lifetime: expiry, cancel: network.schedule(ttlMs, end) })
+    else leases.set(id, { lifetime: expiry, dueMs: clock.nowMs() + ttlMs, cancel: clock.schedule(ttlMs, end) })
   }
 
   begin(remaining: Remaining): Coordinator {

@@ -21,6 +21,7 @@ import { whenAborted } from '../base/signals.js'
 import { checkSignal } from '../kv/calls/kv-arguments.js'
 import type { StoreContext } from '../kv/context.js'
 import type { WaitOptions } from '../kv/kv.js'
+import type { Heartbeats } from './heartbeats.js'
 
 /**
  * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per request.
@@ -70,17 +71,52 @@ export class ModelNetwork {
   /** Delivers the messages, and is the clock of the store. */
   readonly runtime: Runtime
   faults: ModelFaults
-  cut: ModelCut = 'none'
   requestsSent = 0
   pendingCalls = 0
   readonly #context: StoreContext
   readonly #retryAfterMs: number
+  readonly #heartbeats: Heartbeats
+  /** The retries that wait for the end of a cut. */
+  readonly #parked = new Set<() => void>()
+  #cut: ModelCut = 'none'
 
-  constructor(context: StoreContext, runtime: Runtime, faults: ModelFaults, retryAfterMs: number) {
+  constructor(
+    context: StoreContext,
+    runtime: Runtime,
+    faults: ModelFaults,
+    retryAfterMs: number,
+    heartbeats: Heartbeats,
+  ) {
     this.#context = context
     this.runtime = runtime
     this.faults = faults
     this.#retryAfterMs = retryAfterMs
+    this.#heartbeats = heartbeats
+  }
+
+  get cut(): ModelCut {
+    return this.#cut
+  }
+
+  set cut(cut: ModelCut) {
+    this.#cut = cut
+    this.#heartbeats.setConnected(cut === 'none' && !this.#context.closing.aborted)
+    for (const resume of this.#parked) resume()
+    this.#parked.clear()
+  }
+
+  /** Schedules a retry. With a manual clock, it leaves out those that a cut would swallow. */
+  #retryLater(send: () => void): Cancel {
+    const { runtime } = this.#context
+    const periodMs = this.#retryAfterMs
+    if (!runtime.isManual || this.cut !== 'both') return runtime.schedule(periodMs, send)
+    const sentMs = runtime.nowMs()
+    let cancel: Cancel = () => this.#parked.delete(resume)
+    const resume = () => {
+      cancel = runtime.schedule(periodMs - ((runtime.nowMs() - sentMs) % periodMs), send)
+    }
+    this.#parked.add(resume)
+    return () => cancel()
   }
 
   /** Sends a message from the store to the client. It may be lost. */
@@ -195,7 +231,7 @@ export class ModelNetwork {
         sent = true
         this.requestsSent++
         if (!requestLost) this.#deliverAfter(this.#delayMs(), () => arrive(refused, replyLost))
-        cancelRetry = runtime.schedule(this.#retryAfterMs, send)
+        cancelRetry = this.#retryLater(send)
       }
 
       const stopWatchingClose = whenAborted(closed, onAbort)

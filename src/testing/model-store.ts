@@ -76,7 +76,7 @@ export interface ModelWrite {
 /** An expiry that keys can share, compared by identity. */
 export interface ModelLifetime {
   /** When the expiry is due, in milliseconds on the clock of the store's owner. */
-  endsMs: number
+  readonly endsMs: number
 }
 
 interface Entry {
@@ -99,6 +99,8 @@ function keyBytes(key: string): Uint8Array {
 export interface ModelLease {
   /** The expiry that the lease's keys share. */
   readonly lifetime: ModelLifetime
+  /** When the expiry timer is due, on that timer's clock. */
+  readonly dueMs: number
   /** Cancels the pending expiry timer. */
   readonly cancel: () => void
 }

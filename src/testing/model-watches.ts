@@ -1,4 +1,5 @@
 /** ModelWatches serves the watches of one client of the model, through the same hub and streams as a real client. */
+import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import type { StoreContext } from '../kv/context.js'
 import {
@@ -15,6 +16,7 @@ import { type ModelStore, modelKey } from './model-store.js'
 export class ModelWatches {
   readonly hub: WatchHub
   readonly #context: StoreContext
+  readonly #pollClock: Runtime
   readonly #store: ModelStore
   readonly #network: ModelNetwork
   /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
@@ -22,6 +24,7 @@ export class ModelWatches {
 
   constructor(context: StoreContext, store: ModelStore, network: ModelNetwork) {
     this.#context = context
+    this.#pollClock = context.heartbeatClock()
     this.#store = store
     this.#network = network
     this.hub = new WatchHub({
@@ -68,7 +71,7 @@ export class ModelWatches {
 
   /** Resolves when this client learns that the store has changed since a revision, or after `waitMs`. */
   #waitForChange(revision: number, waitMs: number, signal: AbortSignal): Promise<void> {
-    const { runtime } = this.#context
+    const runtime = this.#pollClock
     return new Promise((resolve) => {
       const end = () => {
         stopListening()

@@ -172,7 +172,7 @@ export class KvStore implements Store {
 
   lease(options: LeaseOptions): Lease {
     const { context, changeLease } = this.#backend
-    return new LeaseHandle(options, { runtime: context.runtime, owner: context, send: changeLease })
+    return new LeaseHandle(options, { runtime: context.heartbeatClock(), owner: context, send: changeLease })
   }
 
   getOrPut(

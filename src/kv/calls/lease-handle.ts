@@ -64,6 +64,8 @@ export class LeaseHandle implements Lease {
   readonly ttlMs: number
   readonly id: Uint8Array
   readonly owner: object
+  /** The clock of the renewals. */
+  readonly runtime: Runtime
   readonly #options: LeaseHandleOptions
   /** The part of the granted time that the holder relies on: `ttlMs` minus `marginMs`. */
   readonly #reliableMs: number
@@ -91,6 +93,7 @@ export class LeaseHandle implements Lease {
     this.ttlMs = Math.ceil(ttlMs)
     this.#reliableMs = this.ttlMs - marginMs
     this.owner = options.owner
+    this.runtime = options.runtime
     this.id = options.runtime.randomBytes(leaseIdBytes)
     this.#options = options
     this.#signal = selfCheckingSignal(this.#controller, () => this.#checkTime())

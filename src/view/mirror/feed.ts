@@ -20,7 +20,7 @@ import type { DecodingWatch, WatchChange } from '../../kv/kv.js'
 import type { StoreBounds } from '../format.js'
 import { Reloads } from '../reloads.js'
 import { type EntriesOptions, MirrorEntries, type MirrorEntry } from './entries.js'
-import { Freshness, momentOf, refreshEvery } from './freshness.js'
+import { clockOf, Freshness, momentOf, refreshEvery } from './freshness.js'
 
 /** It keeps the age meaningful if `maxStaleMs` is large or infinite. */
 const maxRefreshMs = 5000
@@ -53,7 +53,7 @@ export class MirrorFeed<Value, Key> {
     const { kv, maxStaleMs } = options
     this.#options = options
     this.entries = new MirrorEntries(options)
-    this.freshness = new Freshness(kv.context.runtime, maxStaleMs, this.#callListeners)
+    this.freshness = new Freshness(clockOf(kv), maxStaleMs, this.#callListeners)
     this.#stopRefreshing = refreshEvery(kv, Math.min(maxStaleMs / 3, maxRefreshMs), this.freshness.renew)
     const closing = kv.context.closing
     this.#leaveStore = closing && whenAborted(closing, () => this.end(closing.reason))
@@ -111,7 +111,7 @@ export class MirrorFeed<Value, Key> {
   async #load(timeoutMs: number | undefined): Promise<Following> {
     const { kv, range } = this.#options
     const { signal, entries } = this
-    const since = momentOf(kv.context.runtime)
+    const since = momentOf(clockOf(kv))
     const snapshot = await kv.snapshot({ ...range, withCursor: true, signal, timeoutMs })
     const loaded = new MirrorEntries(this.#options)
     let watch: DecodingWatch | undefined

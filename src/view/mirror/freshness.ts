@@ -22,6 +22,9 @@ export interface Moment {
 
 export const momentOf = (runtime: Runtime): Moment => ({ monotonicMs: runtime.nowMs(), wallMs: runtime.wallClockMs() })
 
+/** The clock of the ages and the background syncs of a store's mirrors. */
+export const clockOf = ({ context }: KV): Runtime => context.caches.of('mirror clock', context.heartbeatClock)
+
 export class Freshness {
   readonly #runtime: Runtime
   readonly #maxStaleMs: number
@@ -117,7 +120,7 @@ export function refreshEvery(kv: KV, intervalMs: number, refresh: () => void): C
 
 function createRefresher(kv: KV): Refresher {
   const intervals = new Map<() => void, number>()
-  const loop: ControlLoop = new ControlLoop(kv.context.runtime, () => {
+  const loop: ControlLoop = new ControlLoop(clockOf(kv), () => {
     for (const [refresh, intervalMs] of intervals) {
       loop.wakeWithin(intervalMs)
       refresh()
