@@ -17,6 +17,8 @@ import { Waiters } from './waiting.js'
 
 /** A call of `lock.run` that has got its lock. */
 export interface LockFunction {
+  /** The name of the lock. */
+  readonly name: string
   /** The key of the lock's queue entry. */
   readonly key: string
   /** How long the entry lasts without a renewal. */
@@ -28,6 +30,8 @@ export interface LockFunction {
 export interface StoppableWorker {
   /** Resolves when the jobs that are running now have finished. */
   runningJobs(): Promise<unknown>
+  /** Names the running jobs for an operator, or else the worker itself if it is still closing. */
+  describeWork(): string[]
   close(options: { readonly signal: AbortSignal }): Promise<void>
 }
 

@@ -1,4 +1,4 @@
-/** The entry point `quorate/lock`: locks with leases and fencing tokens, built on the `KV` interface alone. */
+/** The entry point `quorate/lock`: locks with leases and fencing tokens. */
 
 export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'

@@ -8,7 +8,7 @@ import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableErro
 import { selfCheckingSignal } from '../base/held-time.js'
 import { Histogram } from '../base/histogram.js'
 import { describe } from '../base/options/messages.js'
-import { store, waitShape, work } from '../base/options/option-kinds.js'
+import { waitShape, wholeStore, work } from '../base/options/option-kinds.js'
 import {
   checkArgument,
   checkFinished,
@@ -56,12 +56,9 @@ const defaultTryTimeoutMs = 10_000
 const defaultCloseTimeoutMs = 2_000
 
 /**
- * Creates locks on any KV store.
+ * Creates locks on a store, with other options than those of `store.locks`.
  *
- * If the store has no watches, waiters poll, and can notice a release up to 0.6 s late. On a store that is not
- * quorate's, each acquisition also reads the lock's queue.
- *
- * @throws InvalidArgumentError if an option is invalid.
+ * @throws InvalidArgumentError if an option is invalid, or if `kv` is not the `kv` of a store or a proxy of one.
  *
  * @example
  * await using locks = createLocks(store.kv)
@@ -70,7 +67,7 @@ const defaultCloseTimeoutMs = 2_000
  */
 export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
   checkSurplus('createLocks', 2, arguments)
-  checkArgument('kv', kv, store)
+  checkArgument('kv', kv, wholeStore)
   return new KVLocks(kv, takeOptions(lockShapes.locks, options))
 }
 
@@ -273,7 +270,7 @@ class KVLocks extends EventEmitter implements Locks {
     this.#closed.signal.throwIfAborted()
     const { functions, changes } = this.#work
     const session = HeldLock.sessionOf(handle)
-    const running = { key: handle.key, expiryMs: session.expiryMs, isRunning: true }
+    const running = { name: target.name, key: handle.key, expiryMs: session.expiryMs, isRunning: true }
     functions.add(running)
     session.setRunning(handle.key, true)
     let value: T

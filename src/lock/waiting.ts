@@ -9,7 +9,7 @@ import type { KV, Watch, WatchChange, WatchOptions } from '../kv/kv.js'
 
 const firstRetryDelayMs = 50
 const maxRetryDelayMs = 1000
-/** The average polling interval when no watch is available. */
+/** The average polling interval while the watch fails. */
 const pollMs = 400
 
 export function ignore(): void {}
@@ -28,7 +28,7 @@ export function retryDelayMs(runtime: Runtime, retries: number): number {
 
 /**
  * Yields whenever a key or a range may have changed: an event, or a string if the caller has to read to find out.
- * After `watching`, every change has an event. If the store has no watches, or the watch fails, `polling` is yielded at
+ * After `watching`, every change has an event. If the watch fails, `polling` is yielded at
  * once and then periodically.
  */
 export async function* watchChanges(
@@ -39,13 +39,12 @@ export async function* watchChanges(
 ): AsyncGenerator<WatchChange | 'watching' | 'polling', never, void> {
   for (;;) {
     signal.throwIfAborted()
-    const watch = openWatch(kv, { ...range, signal })
+    let watch: Watch | undefined
     try {
-      if (watch !== null) {
-        await watch.ready
-        yield 'watching'
-        for await (const event of watch) if (event.type !== 'bookmark') yield event
-      }
+      watch = ownWatch(kv.watch({ ...range, signal }))
+      await watch.ready
+      yield 'watching'
+      for await (const event of watch) if (event.type !== 'bookmark') yield event
     } catch {
       // Fall back to one poll, and then try to watch again.
     } finally {
@@ -68,13 +67,5 @@ export async function untilDeleted(
   for await (const change of watchChanges(kv, runtime, { key }, signal)) {
     if (typeof change !== 'string' && change.type === 'delete') return
     if ((await send(() => kv.get(key, { signal }))) === undefined) return
-  }
-}
-
-function openWatch(kv: KV, options: WatchOptions): Watch | null {
-  try {
-    return typeof kv.watch === 'function' ? ownWatch(kv.watch(options)) : null
-  } catch {
-    return null
   }
 }

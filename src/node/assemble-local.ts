@@ -185,7 +185,7 @@ export function assembleLocal(
   const readKey = () => options.archive?.encryptionKey
   const health = new LocalHealth({ engine, runner, archiver })
   const monitor = { kv, operations: client.metrics, locks: locks.metrics, status: async () => health.measuredStatus() }
-  const shutdown = new Shutdown(kv)
+  const shutdown = new Shutdown(kv, notices.report)
   return {
     runtime,
     engine,

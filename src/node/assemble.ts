@@ -5,6 +5,7 @@
  * Invariant: the order of construction, start and close is deterministic, because the node simulator replays by seed.
  */
 
+import type { ReportNotice } from '../base/notice-fields.js'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
 import { RequestedChecks } from '../cluster/check/requested-checks.js'
@@ -61,8 +62,9 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const administration = { ...base, requestTimeoutMs, whyWaiting }
   const checks = new RequestedChecks({ ...administration, isBootstrapping, state: base.checkState })
   closers.unshift(() => checks.close())
-  const onWarning = (text: string) =>
-    publishTo(options.logger)({ nodeId, level: 'warn', code: 'BACKUP_NOT_RECORDED', text, atMs: runtime.wallClockMs() })
+  const log: ReportNotice = (level, text, fields) =>
+    publishTo(options.logger)({ nodeId, level, text, atMs: runtime.wallClockMs(), ...fields })
+  const onWarning = (text: string) => log('warn', text, { code: 'BACKUP_NOT_RECORDED' })
   const lastBackup = new LastBackup({ runtime, client, onWarning })
   const encryption = encryptionOf(client, options.archive)
   const cluster = new Administration({ ...administration, checks, lastBackup, encryption })
@@ -87,7 +89,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
     isReady: (status, isLate) => notReadyReasons(status).length === 0 && (isLate || health.hasPolledGroups()),
     monitor,
     clusterStatus,
-    shutdown: new Shutdown(kv),
+    shutdown: new Shutdown(kv, log),
     closers,
   })
 }

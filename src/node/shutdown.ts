@@ -17,9 +17,11 @@ import { inBackground } from '../base/background.js'
 import { unlessStalled } from '../base/disk-wait.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
+import type { ReportNotice } from '../base/notice-fields.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
+import { printable } from '../base/printable.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { linkSignals, whenAborted } from '../base/signals.js'
 import type { StoreWork } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
@@ -58,6 +60,11 @@ export interface ShutdownResult {
    * the client left while the handler ran, or a client of HTTP/2 may not have received its last response.
    */
   readonly unconfirmedRequests?: number
+  /**
+   * What was still running when the wait ended early, such as `job "7" of queue "mails"`. It lists at most twenty items,
+   * and then the number of the others. The store's logger gets the same list.
+   */
+  readonly waitingFor?: readonly string[]
   /** Present if the store has an archive, and could not store a last restore point: why not. */
   readonly archiveError?: string
 }
@@ -71,15 +78,20 @@ const pollMs = 10
 const pendingCallsMs = 2000
 /** How long `close` waits for the functions of locks to respond to their signal. */
 const abortGraceMs = 250
+const maxNamedWork = 20
 
 /** @internal */
 export class Shutdown {
   readonly #kv: Store
+  readonly #runtime: Runtime
+  readonly #log: ReportNotice
   #server: ShutdownOptions['server']
   #running: Promise<ShutdownResult> | undefined
 
-  constructor(kv: Store) {
+  constructor(kv: Store, log: ReportNotice, runtime = kv.context.runtime) {
     this.#kv = kv
+    this.#log = log
+    this.#runtime = runtime
   }
 
   get hasStarted(): boolean {
@@ -113,13 +125,18 @@ export class Shutdown {
 
   async #finishWork(options: ShutdownOptions): Promise<ShutdownResult> {
     const { server, drainMs = 0, timeoutMs = defaultTimeoutMs } = options
-    const kv = this.#kv
-    const { runtime, work } = kv.context
+    const [kv, runtime] = [this.#kv, this.#runtime]
+    const { work } = kv.context
     const timeout = { runtime, timeoutMs: drainMs + timeoutMs, reason: shuttingDown }
     const { signal, release } = linkSignals([options.signal, kv.context.closing], timeout)
     work.isShuttingDown = true
     // Sockets live in real time, whatever the store's clock is.
     const drain = server && new ServerDrain(server, systemRuntime)
+    let waitingFor: string[] = []
+    // This listener comes before those that abort the work.
+    const listWork = () => (waitingFor = describeWork(work, drain))
+    if (signal.aborted) listWork()
+    else whenAborted(signal, listWork)
     if (drainMs > 0) {
       drain?.endKeepAlive()
       await pause(runtime, drainMs, signal).catch(() => {})
@@ -147,7 +164,10 @@ export class Shutdown {
     while ((kv.backend.isBusy || work.transactions > 0) && !signal.aborted && runtime.nowMs() < untilMs)
     kv.backend.endWatches()
     release()
-    return unconfirmedRequests === 0 ? { finished } : { finished: false, unconfirmedRequests }
+    const result = unconfirmedRequests === 0 ? { finished } : { finished: false, unconfirmedRequests }
+    if (finished || waitingFor.length === 0) return result
+    this.#log('warn', `the shutdown was still waiting for ${waitingFor.join(', ')}`, { code: 'SHUTDOWN_UNFINISHED' })
+    return { ...result, waitingFor }
   }
 
   #endLoops(): void {
@@ -165,6 +185,18 @@ function trackRunningWork({ functions, workers }: StoreWork): () => boolean {
   const jobs = Promise.all([...workers].map((worker) => worker.runningJobs()))
   inBackground(jobs.finally(() => (haveJobsEnded = true)))
   return () => haveJobsEnded && !started.some(({ isRunning }) => isRunning)
+}
+
+function describeWork({ functions, workers }: StoreWork, drain: ServerDrain | undefined): string[] {
+  const all = [
+    ...(drain?.hasRequests ? ['requests of the server'] : []),
+    ...[...functions].map(
+      ({ name, isRunning }) => `the ${isRunning ? 'function' : 'release'} of lock ${JSON.stringify(name)}`,
+    ),
+    ...[...workers].flatMap((worker) => worker.describeWork()),
+  ]
+  const named = all.slice(0, maxNamedWork).map(printable)
+  return all.length > maxNamedWork ? [...named, `${all.length - maxNamedWork} more`] : named
 }
 
 /** Resolves to the number of unconfirmed requests. */

@@ -55,6 +55,8 @@ const maxStallMs = 1000
 
 /** A job that the worker is claiming, running or finishing. */
 interface Task {
+  /** The job's stored id. */
+  readonly id: string
   done?: Promise<void>
   claim?: Claim
   hasSlot?: boolean
@@ -163,6 +165,13 @@ export class QueueWorker implements AsyncDisposable {
     return Promise.all([...this.#tasks.values()].map(({ done }) => done))
   }
 
+  /** @internal */
+  describeWork(): string[] {
+    const queue = `queue ${JSON.stringify(this.#context.records.name)}`
+    const jobs = [...this.#tasks.values()].map(({ id }) => `job ${JSON.stringify(publicIdOf(id))} of ${queue}`)
+    return jobs.length === 0 && this.#closing.signal.aborted ? [`a worker of ${queue}`] : jobs
+  }
+
   #stop(): void {
     this.#closing.abort(new ClosedError('The queue worker is closed'))
     for (const endWait of this.#resumable.values()) endWait()
@@ -246,7 +255,7 @@ export class QueueWorker implements AsyncDisposable {
     while (this.#usedSlots < this.#concurrency && !this.#closing.signal.aborted) {
       const candidate = this.#finder.next()
       if (candidate === undefined) return
-      const task: Task = {}
+      const task: Task = { id: candidate.id }
       this.#tasks.set(candidate.key, task)
       this.#takeSlot(task)
       task.done = this.#process(task, candidate).catch(warnOfFailure)

@@ -24,7 +24,8 @@ import {
   UnavailableError,
 } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { checkOptions, checkSurplus } from '../base/options/options.js'
+import { wholeStore } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import {
@@ -211,6 +212,7 @@ checkedMethods(History.prototype)
  *   recorded, and neither is that of a lease whose process is paused, so the checker reports such a key as lost.
  * - A write with `keepExpiry` is refused, because the lease that it keeps is not known.
  *
+ * @throws InvalidArgumentError if `kv` is not the `kv` of a store or a proxy of one.
  * @example
  * const history = new History()
  * const client = recordHistory(kv, history, 'client-1')
@@ -219,6 +221,7 @@ checkedMethods(History.prototype)
  */
 export function recordHistory(kv: KV, history: History, client: string): KV {
   checkSurplus('recordHistory', 3, arguments)
+  checkArgument('kv', kv, wholeStore)
   const recordRead = (operation: Operation, entry: KeyValue | undefined) => {
     operation.ret = history.now()
     operation.result = 'ok'

@@ -208,6 +208,7 @@ describe('a shutdown with a server', () => {
       expect(await store.shutdown({ server, timeoutMs: 300 })).to.deep.equal({
         finished: false,
         unconfirmedRequests: 1,
+        waitingFor: ['requests of the server'],
       })
       response.end()
     })
@@ -229,6 +230,7 @@ describe('a shutdown with a server', () => {
       expect(await store.shutdown({ server, timeoutMs: 300 })).to.deep.equal({
         finished: false,
         unconfirmedRequests: 1,
+        waitingFor: ['requests of the server'],
       })
       expect(stream.aborted).to.equal(true)
     })
@@ -295,7 +297,10 @@ describe('a shutdown with a server', () => {
     const client = http2.connect(`http://${host}:${await listen(server)}`)
     const closed = once(client.request().resume(), 'close')
     await once(server, 'request')
-    expect(await store.shutdown({ server, timeoutMs: 100 })).to.deep.equal({ finished: false })
+    expect(await store.shutdown({ server, timeoutMs: 100 })).to.deep.equal({
+      finished: false,
+      waitingFor: ['requests of the server'],
+    })
     await closed
   })
 

@@ -120,14 +120,26 @@ describe('stopping a store', () => {
 
   it('returns jobs and keeps locks if its signal aborts', async () => {
     const queue = new Queue(leaving.kv, 'slow')
-    await queue.add(1)
+    await queue.add(1, { id: 'first' })
     await new Promise((resolve) => queue.work(() => new Promise(resolve)))
     await enter(leaving.lock('slow'))
     expect(await leaving.shutdown({ timeoutMs: Infinity, signal: AbortSignal.abort() })).to.deep.equal({
       finished: false,
+      waitingFor: ['the function of lock "slow"', 'job "first" of queue "slow"'],
     })
     expect(await isTaken('slow')).to.equal(true)
     expect(await new Queue(staying.kv, 'slow').counts()).to.include({ running: 0, waiting: 1 })
+  })
+
+  it('logs what it was still waiting for', async () => {
+    const lines: string[] = []
+    const logger = { info() {}, warn: (line: string) => void lines.push(line), error() {} }
+    const client = await openNode({ role: 'client', seeds: [transport.address], transport: tcp(), logger })
+    for (const store of [client, await openLocal({ location: join(directory, 'logged'), logger })]) {
+      await enter(store.lock('logged'))
+      await store.shutdown({ timeoutMs: 0 })
+      expect(lines.splice(0).join()).to.include('the shutdown was still waiting for the function of lock "logged"')
+    }
   })
 
   it('lets requests finish, also one that streams a watch', async () => {
@@ -149,7 +161,10 @@ describe('stopping a store', () => {
     const server = createServer((_request, response) => response.flushHeaders())
     await once(server.listen(0, '127.0.0.1'), 'listening')
     const response = await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
-    expect(await leaving.shutdown({ server, timeoutMs: 1500 })).to.deep.equal({ finished: false })
+    expect(await leaving.shutdown({ server, timeoutMs: 1500 })).to.deep.equal({
+      finished: false,
+      waitingFor: ['requests of the server'],
+    })
     expect(await failureOf(response.text())).to.be.instanceOf(TypeError)
   })
 

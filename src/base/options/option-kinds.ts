@@ -4,8 +4,10 @@
  * Invariant: no kind depends on a value's class, so values from another realm (`node:vm`, Jest) are treated like local
  * ones.
  */
+
 import { types } from 'node:util'
 import { isBytes } from '../bytes.js'
+import { release } from '../protocol.js'
 
 export interface Kind {
   /** Completes the sentence "Expected … to be". */
@@ -113,7 +115,26 @@ export const store: Kind = {
   expected: 'a key-value store, such as `node.kv`',
   accepts: (value) => hasMethods(value, 'get', 'put', 'scan'),
 }
-export const fullStore: Kind = { ...store, accepts: (value) => hasMethods(value, 'get', 'put', 'scan', 'view') }
+/** For a feature that needs more than the public calls. A wrapper that lists methods would lose the rest in silence. */
+export const wholeStore: Kind = {
+  expected: `the \`kv\` of a store of quorate ${release}, such as \`store.kv\`, and not a copy or a wrapper of it`,
+  accepts: (value) => store.accepts(value) && releaseOf(value) === release,
+}
+/** A recorded history has a store's context, but only the calls of `KV`. */
+export const fullStore: Kind = {
+  ...wholeStore,
+  accepts: (value) => wholeStore.accepts(value) && hasMethods(value, 'view', 'transaction'),
+}
+
+function releaseOf(kv: unknown): unknown {
+  try {
+    return (kv as { readonly context?: { readonly release: string } }).context?.release
+  } catch {
+    // A proxy that passes itself as `this` cannot use any member of the store.
+    return undefined
+  }
+}
+
 export const codec: Kind = {
   expected: "'json', 'text', 'msgpack', or an object with `encode` and `decode`",
   accepts: (value) => ['json', 'text', 'msgpack'].includes(value as string) || hasMethods(value, 'encode', 'decode'),
