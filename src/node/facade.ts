@@ -1,7 +1,7 @@
 /**
- * Facade is what an application calls on a member, a client and a local store alike, and `Quorate` is its public type.
- * It delegates to the components that the assemble files construct, and owns the closing of the store. `Node` and
- * `LocalStore` add only what the other lacks.
+ * Facade is what an application calls on every kind of store, and `Quorate` is its public type.
+ * It delegates to the components that the assemble files construct, and owns the closing of the store. `Node`,
+ * `LocalStore` and `MemoryStore` add only what the others lack.
  *
  * Invariants:
  * 1. `close` releases every connection, timer, file and thread, even if an earlier step fails. On a hung disk, the
@@ -38,8 +38,8 @@ type SharedCalls = Pick<
 >
 
 /**
- * What `open` returns: a member, a client or a local store, with the calls that all three have. For the administration
- * of a cluster, narrow it with `instanceof Node`.
+ * What `open` and `openMemory` return: a member, a client, a local store or a store in memory, with the calls that all
+ * of them have. For the administration of a cluster, narrow it with `instanceof Node`.
  */
 export interface Quorate extends AsyncDisposable, SharedCalls {
   /** Adds a listener for the failure of the store, or of one replica of a member. */
@@ -63,7 +63,7 @@ export interface FacadeParts<Status> {
   readonly kv: Store
   readonly locks: Locks
   readonly totals: StoreTotals
-  readonly runner: JobRunner
+  readonly runner: Pick<JobRunner, 'run' | 'job' | 'jobs'>
   readonly health: StoreHealth<Status>
   /** Whether a store that has neither failed nor closed is ready. `isLate` says that the caller waits no longer. */
   readonly isReady: (status: Status, isLate: boolean) => boolean
@@ -75,7 +75,7 @@ export interface FacadeParts<Status> {
   readonly rethrowCloseFailure?: (cause: unknown) => never
 }
 
-/** The calls that a member, a client and a local store have in common. */
+/** The calls that all stores have in common. */
 export abstract class Facade<
   Status extends StoreStatus = StoreStatus,
   Events extends Record<keyof Events, unknown[]> = { failure: [unknown] },

@@ -5,7 +5,14 @@
  * Invariant: during `advance`, all work that one timer starts is finished before the next timer fires. A lease is
  * therefore renewed in time, however large the step is.
  */
-import { afterTick, type Cancel, type Runtime, systemRuntime, throwUncaught } from '../base/runtime.js'
+import {
+  afterTick,
+  type Cancel,
+  keepProcessAlive,
+  type Runtime,
+  systemRuntime,
+  throwUncaught,
+} from '../base/runtime.js'
 import { SimulatedRuntime } from './simulated-runtime.js'
 
 /** After this many tasks at one instant, time moves on. Otherwise an endless loop of calls would block `advance`. */
@@ -47,6 +54,25 @@ export class ManualClock implements Runtime {
     this.defer(() => isCancelled || task())
     return () => {
       isCancelled = true
+    }
+  }
+
+  /** Returns a runtime whose time passes with this clock and in reality too, for waits that may involve real I/O. */
+  withRealTime(): Runtime {
+    return {
+      ...systemRuntime,
+      nowMs: () => this.nowMs() + systemRuntime.nowMs(),
+      schedule: (delayMs, task) => {
+        const fire = () => {
+          cancel()
+          task()
+        }
+        const cancels = [this.schedule(delayMs, fire), systemRuntime.schedule(delayMs, fire), keepProcessAlive()]
+        const cancel = () => {
+          for (const each of cancels) each()
+        }
+        return cancel
+      },
     }
   }
 

@@ -12,9 +12,11 @@ import { ClosedError, UnavailableError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
 import type { ExtendedKV } from '../kv/extended-kv.js'
+import type { WaitOptions } from '../kv/kv.js'
 import type { JobHandle } from '../mapreduce/api/job-handle.js'
+import type { JobSummary } from '../mapreduce/api/job-result.js'
 import type { JobMessenger } from '../mapreduce/api/runner-context.js'
-import { JobRunner } from '../mapreduce/runner.js'
+import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
 import { RunDirectory } from '../node/run-directory.js'
 import type { RequestHandler } from '../transport/rpc/messenger.js'
@@ -39,8 +41,22 @@ export class MemoryJobs {
     this.#handlers = handlers
   }
 
+  readonly run: JobRunner['run'] = (options) => keptAlive(this.#open().run(options))
+
+  job(jobId: string): JobHandle {
+    return keptAlive(this.#open().job(jobId))
+  }
+
+  async jobs(options?: WaitOptions): Promise<JobSummary[]> {
+    return this.#open().jobs(options)
+  }
+
+  running(): readonly JobStatus[] {
+    return this.#runner?.running() ?? []
+  }
+
   /** @throws ClosedError */
-  get runner(): JobRunner {
+  #open(): JobRunner {
     if (this.#isClosed) throw new ClosedError('The store is closed')
     if (this.#runner !== undefined) return this.#runner
     // Tests need not close a store in memory.
@@ -84,7 +100,7 @@ function messengerOf(address: string, handlers: JobHandlers): JobMessenger {
 }
 
 /** Keeps the process alive until the job has ended, because a store in memory and its runner do not. */
-export function keptAlive<Handle extends JobHandle>(job: Handle): Handle {
+function keptAlive<Handle extends JobHandle>(job: Handle): Handle {
   const release = keepProcessAlive()
   inBackground(job.result().then(release, release))
   return job

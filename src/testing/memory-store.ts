@@ -1,6 +1,6 @@
 /**
- * `openMemory` gives an application's tests a store in memory with a clock that they control. It combines ModelKV, the
- * product's locks and job runner, and a ManualClock.
+ * `openMemory` gives an application's tests a store in memory with a clock that they control. It is the facade of every
+ * store, over a ModelKV, the product's locks and job runner, and a ManualClock.
  *
  * Invariant: all connections of one store share its data and its clock, and nothing else.
  */
@@ -9,23 +9,20 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkSurplus, checkTimeout, noOptions, takeOptions } from '../base/options/options.js'
+import { release } from '../base/protocol.js'
 import { checkedMethods } from '../base/public-calls.js'
-import type { WaitOptions } from '../kv/kv.js'
-import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
-import type { JobHandle } from '../mapreduce/api/job-handle.js'
-import type { JobOptions } from '../mapreduce/api/job-options.js'
-import type { JobSummary } from '../mapreduce/api/job-result.js'
-import type { JobOutput } from '../mapreduce/api/output.js'
-import type { JobName, NeededParams } from '../mapreduce/api/registered-jobs.js'
+import type { LocksOptions } from '../lock/index.js'
+import { createNodeLocks } from '../lock/locks.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
+import { Facade, type FacadeParts } from '../node/facade.js'
+import { Shutdown } from '../node/shutdown.js'
 import { limitsOf, type WriteLimits } from '../protocol/limits.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
+import { localFindings } from '../status/findings.js'
+import type { LocalStatus } from '../status/store-status.js'
 import { StoreTotals } from '../totals/store-totals.js'
-import type { Amounts, Totals, TotalsFunction } from '../totals/types.js'
-import type { Store } from '../view/store.js'
-import type { KeyPart, KeyParts, View } from '../view/view.js'
 import { ManualClock } from './manual-clock.js'
-import { type JobHandlers, keptAlive, MemoryJobs } from './memory-jobs.js'
+import { type JobHandlers, MemoryJobs } from './memory-jobs.js'
 import { ModelKV } from './model-kv.js'
 import { ModelStore } from './model-store.js'
 import { testingShapes } from './option-shapes.js'
@@ -71,76 +68,28 @@ export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise
   return new MemoryStore(options, new ModelStore(), new ManualClock(), new Map())
 }
 
-/** One connection to a store in memory, with the `kv`, the locks and the jobs of a node. Create one with `openMemory`. */
-export class MemoryStore {
-  /** The key-value store, with the same interface as a node's. Queues and locks on it use the store's clock. */
-  readonly kv: Store
-  /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
-  readonly locks: Locks
+/**
+ * One connection to a store in memory, with all calls of `Quorate`. Create one with `openMemory`.
+ *
+ * Its status is that of a local store with the id `memory`. MapReduce jobs run in real time. The timeout of `shutdown`
+ * passes in real time, and also with `advance`. A store that stays open keeps the process alive only while a job runs.
+ */
+export class MemoryStore extends Facade<LocalStatus> {
   readonly #options: MemoryOptions
   readonly #model: ModelKV
   readonly #clock: ManualClock
   readonly #jobHandlers: JobHandlers
-  readonly #jobs: MemoryJobs
-  readonly #totals: StoreTotals
 
   /** @internal */
   constructor(options: MemoryOptions, store: ModelStore, clock: ManualClock, jobHandlers: JobHandlers) {
     const { limits, locks, jobs, workers, ...settings } = options
+    const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
+    const model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
+    super(assembleMemory(model, clock, locks, new MemoryJobs(model, { jobs, workers }, jobHandlers)))
     this.#options = options
+    this.#model = model
     this.#clock = clock
     this.#jobHandlers = jobHandlers
-    const { maxPageEntries: _entries, maxPageBytes: _bytes, ...writeLimits } = limitsOf(limits)
-    this.#model = new ModelKV({ ...settings, ...writeLimits, store, runtime: clock })
-    this.kv = this.#model
-    this.locks = createLocks(this.kv, locks)
-    this.#totals = new StoreTotals(this.kv)
-    this.#jobs = new MemoryJobs(this.kv, { jobs, workers }, jobHandlers)
-  }
-
-  /** Returns the lock with this name. See `Quorate.lock`. */
-  lock(name: string): NamedLock {
-    return this.locks.lock(name)
-  }
-
-  /** Declares live totals. See `Quorate.totals`. */
-  totals<Value, Key, Indexes, Input, Group extends KeyPart | KeyParts, Added extends Amounts>(
-    view: View<Value, Key, Indexes, Input>,
-    name: string,
-    totalsOf: TotalsFunction<Value, Key, Group, Added>,
-    options?: WaitOptions,
-  ): Promise<Totals<Group, Added>> {
-    return this.#totals.open(view, name, totalsOf, options)
-  }
-
-  /**
-   * Runs a MapReduce job as a local store does: in real time, and in child processes unless its `engine` is `'inline'`.
-   * See `Quorate.mapReduce`.
-   *
-   * @example
-   * await using store = await openMemory()
-   * const job = store.mapReduce({ job: 'word-count', input: fromItems(['tea', 'tea']), output: toArray() })
-   * console.log((await job.result()).output.pairs) // [ [ 'tea', 2 ] ]
-   * @throws InvalidArgumentError if an option is invalid.
-   * @throws ClosedError if this connection is closed.
-   */
-  mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
-    options: JobOptions<Output, Name> & NeededParams<Name>,
-  ): JobHandle<Output> {
-    return keptAlive(this.#jobs.runner.run(options))
-  }
-
-  /**
-   * Returns a handle for a job of this connection, or for one with an `id` that any connection has started. See
-   * `Quorate.job`.
-   */
-  job(jobId: string): JobHandle {
-    return keptAlive(this.#jobs.runner.job(jobId))
-  }
-
-  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Quorate.jobs`. */
-  async jobs(options?: WaitOptions): Promise<JobSummary[]> {
-    return this.#jobs.runner.jobs(options)
   }
 
   /**
@@ -191,23 +140,45 @@ export class MemoryStore {
   reconnect(): void {
     this.#model.cut = 'none'
   }
-
-  /**
-   * Releases the locks of this connection, and closes it. Pending calls reject with ClosedError or OutcomeUnknownError.
-   * It cancels the jobs that were started here, unless they are detached. A store that stays open keeps the
-   * process alive only while a job runs.
-   */
-  async close(): Promise<void> {
-    // This sends the releases. Their responses must not be awaited, because a connection that is cut off gets none.
-    const closing = Promise.all([this.#totals.close(), this.locks.close()])
-    // The jobs need the store to clean up, but would wait for one that is cut off until its clock advances.
-    if (this.#model.cut !== 'none') this.#model.close()
-    await Promise.all([closing, this.#jobs.close(() => this.#model.close())])
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close()
-  }
 }
 
 checkedMethods(MemoryStore.prototype)
+
+function assembleMemory(
+  kv: ModelKV,
+  clock: ManualClock,
+  lockOptions: MemoryOptions['locks'],
+  runner: MemoryJobs,
+): FacadeParts<LocalStatus> {
+  const locks = createNodeLocks(kv, lockOptions ?? {})
+  const totals = new StoreTotals(kv)
+  const isConnected = () => kv.cut === 'none'
+  let isClosed = false
+  const status = (): LocalStatus => {
+    const state = { id: 'memory', role: 'local', release, failure: null, jobs: runner.running() } as const
+    const facts = isClosed ? { ...state, isClosed } : state
+    const { problems, warnings } = localFindings(facts)
+    return { ...facts, warnings, problems: isConnected() ? problems : [...problems, 'the connection is cut off'] }
+  }
+  const close = async () => {
+    // This sends the releases. Their responses must not be awaited, because a connection that is cut off gets none.
+    const closing = Promise.all([totals.close(), locks.close()])
+    // The jobs need the store to clean up, but would wait for one that is cut off until its clock advances.
+    if (!isConnected()) kv.close()
+    await Promise.all([closing, runner.close(() => kv.close())])
+  }
+  return {
+    noun: 'store',
+    runtime: clock,
+    kv,
+    locks,
+    totals,
+    runner,
+    health: { failure: null, status, close: () => (isClosed = true) },
+    isReady: isConnected,
+    monitor: { kv, operations: kv.backend.metrics, locks: locks.metrics, status: async () => status() },
+    // A store in memory has no logger.
+    shutdown: new Shutdown(kv, () => {}, clock.withRealTime()),
+    closers: [close],
+  }
+}
