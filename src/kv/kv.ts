@@ -1,6 +1,6 @@
 /**
- * The KV interface: the calls that an application makes, and all that the lock and MapReduce layers know about the
- * store. Every implementation (the sharded cluster, the local store, the test model) has the same semantics:
+ * The KV interface: the calls that an application makes. view/kv-store.ts implements it, and every backend (the sharded
+ * cluster, the local store, the test model) has the same semantics:
  *
  * 1. Single-key operations are linearizable.
  * 2. A key's version counts its writes since it was created. Version 0 means that the key is absent.

@@ -14,6 +14,7 @@ import { builtInJobs, checkOwnName } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
 import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
+import { noStore } from './api/runner-context.js'
 import { defaultJobTiming, type JobTiming } from './api/timing.js'
 import { Loopback } from './protocol/loopback.js'
 import { nodeDirectoryOf, storeDirectoryOf } from './worker/job-directories.js'
@@ -22,8 +23,8 @@ import { nodeDirectoryOf, storeDirectoryOf } from './worker/job-directories.js'
 export interface JobRunnerOptions {
   /** Carries requests between the nodes. The runner registers its request handlers on it. */
   readonly messenger: Pick<MessengerFace, 'address' | 'request' | 'handle'> & Partial<MessengerFace>
-  /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. */
-  readonly kv: ExtendedKV
+  /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. Jobs over files need none. */
+  readonly kv: ExtendedKV | undefined
   /** Which nodes hold which keys of `kv`, so that maps run near their input. Default: any node maps any key. */
   readonly placement?: Placement | undefined
   /** The id of this node, as it appears in `peers`. */
@@ -109,7 +110,7 @@ export function createContext(
   options: JobRunnerOptions,
   location?: string,
 ): RunnerContext & { readonly messenger: Loopback } {
-  const { kv, placement, nodeId, peers, workers, taskHeapBytes, taskMemoryBytes } = options
+  const { kv = noStore, placement, nodeId, peers, workers, taskHeapBytes, taskMemoryBytes } = options
   checkTaskOptions(options)
   checkJobStorage(options.jobStorage)
   const jobs = { ...builtInJobs, ...options.jobs }

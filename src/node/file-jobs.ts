@@ -4,23 +4,13 @@
  * Invariant: the jobs are not detached and do not use keys, so they have no record, and nothing is written to the store.
  */
 
-import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
-import type { ExtendedKV } from '../kv/extended-kv.js'
 import { localNodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
 
-/** The runner only looks for the records of earlier jobs in it. */
-const emptyStore = {
-  get: async () => undefined,
-  async *scan() {},
-  put: () => Promise.reject(new InvalidArgumentError('A job over files has no store')),
-} as unknown as ExtendedKV
-
 export interface FileJobs extends Pick<JobRunner, 'job' | 'close'> {
-  readonly kv: ExtendedKV
   readonly mapReduce: JobRunner['run']
 }
 
@@ -31,13 +21,12 @@ export function openFileJobs(
     ...options,
     jobStorage: forOwnJobs(),
     messenger: noMessenger,
-    kv: emptyStore,
+    kv: undefined,
     nodeId: localNodeId,
     peers: () => [{ id: localNodeId, address: localNodeId }],
   })
   const releaseProcess = keepProcessAlive()
   return {
-    kv: emptyStore,
     mapReduce: runner.run.bind(runner),
     job: runner.job.bind(runner),
     close: () => runner.close().finally(releaseProcess),

@@ -34,7 +34,8 @@ import { checkPaths, sparkOptions, takeSubmitOptions } from './spark-options.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
-  readonly kv: KV
+  /** Only a run that can be resumed is sure to have a store. */
+  readonly kv?: KV
   mapReduce(options: JobOptions<FolderOutput>): JobHandle<FolderOutput>
   job(jobId: string): JobHandle
   close(): Promise<unknown>
@@ -220,7 +221,7 @@ async function resume(
   options: JobOptions<FolderOutput>,
   signal: AbortSignal,
 ): Promise<JobResult> {
-  await resumed.verify(engine.kv, options)
+  await resumed.verify(engine.kv!, options)
   // Close the engine instead of cancelling the job, because cancelling would discard the completed work.
   signal.addEventListener('abort', () => void engine.close().catch(() => {}))
   signal.throwIfAborted()

@@ -1,5 +1,6 @@
 /** RunnerContext is what all parts of a node's JobRunner share: the node's services and its validated options. */
 
+import { InvalidArgumentError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { JobStorageOptions } from '../../base/urls.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
@@ -33,13 +34,13 @@ export interface Placement {
 }
 
 /** The part of the context that keeps a job's record and its output lock in the store. */
-export interface StoreContext {
+export interface JobStoreContext {
   readonly kv: ExtendedKV
   readonly nodeId: string
   readonly runtime: Runtime
 }
 
-export interface RunnerContext extends StoreContext {
+export interface RunnerContext extends JobStoreContext {
   readonly messenger: JobMessenger
   readonly placement: Placement | undefined
   readonly peers: () => readonly PeerAddress[]
@@ -64,3 +65,10 @@ export interface RunnerContext extends StoreContext {
   /** The memory for task outputs, over all jobs. */
   readonly outputMemoryBytes: number
 }
+
+/** What a runner without a store has in its place. It refuses every use. */
+export const noStore = new Proxy({} as ExtendedKV, {
+  get() {
+    throw new InvalidArgumentError('A job over files has no store')
+  },
+})

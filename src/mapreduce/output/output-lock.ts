@@ -16,13 +16,13 @@ import { isTransient, retry } from '../../base/retry.js'
 import { pause } from '../../base/waiting.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
-import type { StoreContext } from '../api/runner-context.js'
+import type { JobStoreContext } from '../api/runner-context.js'
 import type { ClaimTiming } from '../api/timing.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'
 import { type Committed, readManifest, type VersionedManifest, writeManifestIf } from './manifest.js'
 
-export interface OutputLockOptions extends StoreContext {
+export interface OutputLockOptions extends JobStoreContext {
   readonly prefix: KeyLike
   readonly generation: string
   readonly job: string

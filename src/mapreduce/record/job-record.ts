@@ -22,7 +22,7 @@ import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Compare, KeyValue, KV, TxnOperation, WaitOptions } from '../../kv/kv.js'
 import { jobRecordPrefix as prefix } from '../../protocol/keys/reserved-keys.js'
-import type { RunnerContext, StoreContext } from '../api/runner-context.js'
+import type { JobStoreContext, RunnerContext } from '../api/runner-context.js'
 import type { RecordTiming } from '../api/timing.js'
 import {
   type JobSpec,
@@ -65,7 +65,7 @@ interface Piece {
   writtenMs: number
 }
 
-export interface RecordOptions extends StoreContext {
+export interface RecordOptions extends JobStoreContext {
   readonly timing: RecordTiming
   readonly jobId: string
   readonly address: string

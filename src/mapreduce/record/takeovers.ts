@@ -8,8 +8,10 @@
  * 3. Its ownership has expired by then, or nothing listens at the owner's address. If that report is wrong, the owner is
  *    fenced like one that has stalled.
  */
+
 import { ControlLoop } from '../../base/control-loop.js'
 import type { RunnerContext } from '../api/runner-context.js'
+import { noStore } from '../api/runner-context.js'
 import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 
 /** When to look at a job again. `later` leaves time for a disk or S3 to come back. */
@@ -56,8 +58,8 @@ export class Takeovers {
    * @param delayMs gives the store time to become available
    */
   scanForOrphans(delayMs: number): void {
-    if (this.#checks.signal.aborted || this.#cancelScan !== undefined) return
     const { kv, runtime } = this.#context
+    if (kv === noStore || this.#checks.signal.aborted || this.#cancelScan !== undefined) return
     this.#cancelScan = runtime.schedule(delayMs, async () => {
       this.#cancelScan = undefined
       try {

@@ -16,7 +16,7 @@ import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { ViewDeclaration } from '../../view/declaration.js'
 import { JobFailedError } from '../api/errors.js'
 import type { PartInfo, ViewOutput, ViewResult } from '../api/output.js'
-import type { StoreContext } from '../api/runner-context.js'
+import type { JobStoreContext } from '../api/runner-context.js'
 import { readPairBatches } from '../output/pair-file.js'
 import type { Sink } from '../output/sink.js'
 import type { JobRecord } from '../record/job-record.js'
@@ -26,7 +26,7 @@ import { type OutputPair, ViewWriter } from './view-writer.js'
 
 const cleanupTimeoutMs = 10_000
 
-interface ViewSinkOptions extends StoreContext {
+interface ViewSinkOptions extends JobStoreContext {
   readonly jobId: string
   readonly directory: string
   /** Undefined for the inline engine. */
