@@ -6,6 +6,7 @@
  * 2. The next chunk is fetched only when the writable has accepted the previous one (backpressure).
  * 3. A store that has a key, or whose archive has one, is backed up in clear only if the call says so.
  */
+
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { EncryptionOptions } from '../base/archive-types.js'
@@ -15,7 +16,8 @@ import { InvalidArgumentError, RefusedError, UnavailableError } from '../base/er
 import { onDemand } from '../base/on-demand.js'
 import { withoutUndefined } from '../base/options/options.js'
 import type { Runtime } from '../base/runtime.js'
-import { signalOf } from '../base/signals.js'
+import { signalOf, unlessAborted } from '../base/signals.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { recordPrefixLength } from '../engine/storage/state/state-layout.js'
 import { backupIdBytes } from '../protocol/entries/restore-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
@@ -88,6 +90,8 @@ export interface StoreEncryption {
  */
 export interface BackupSource extends Omit<BackupHead, 'id' | 'takenAtMs'> {
   readonly encryption?: StoreEncryption | undefined
+  /** Default: the runtime's wall clock. */
+  readonly clock?: StoreClock
   /** For a store that is not running: when its time stopped, or null if that is unknown. Default: the current time. */
   readonly stoppedAtMs?: number | null
   openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
@@ -161,10 +165,12 @@ async function* blocksOf(
     inBackground(Promise.resolve(onProgress?.({ ...progress })))
     return block
   }
+  const clock: StoreClock = source.clock ?? runtime
+  if (clock.settling !== undefined) await unlessAborted(clock.settling, signal)
   const parts = await source.openBackupParts(signal)
   try {
     const encoder = new BackupEncoder()
-    const { clusterId, shards, stoppedAtMs = runtime.wallClockMs() } = source
+    const { clusterId, shards, stoppedAtMs = clock.wallClockMs() } = source
     const takenAtMs = stoppedAtMs ?? undefined
     yield counted(encoder.head({ id: runtime.randomBytes(backupIdBytes), clusterId, shards, takenAtMs }), 0)
     let revision = 0

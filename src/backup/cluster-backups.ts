@@ -3,6 +3,7 @@
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pollUntil } from '../base/retry.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../protocol/entries/restore-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
@@ -17,11 +18,15 @@ const groupTimeoutMs = 60_000
 const settleMs = 3000
 const settlePollMs = 20
 
+interface ClusterBackupsOptions extends BarrierOptions {
+  readonly clock: StoreClock
+}
+
 export class ClusterBackups {
-  readonly #options: BarrierOptions
+  readonly #options: ClusterBackupsOptions
   #isBackingUp = false
 
-  constructor(options: BarrierOptions) {
+  constructor(options: ClusterBackupsOptions) {
     this.#options = options
   }
 
@@ -30,7 +35,7 @@ export class ClusterBackups {
     if (this.#isBackingUp) throw new OverloadedError('This node is taking a backup already; wait until it has finished')
     this.#isBackingUp = true
     try {
-      const { runtime, router } = this.#options
+      const { runtime, clock, router } = this.#options
       // These are getters, because the values may change while the cluster is bootstrapping.
       const source = {
         get clusterId() {
@@ -39,6 +44,7 @@ export class ClusterBackups {
         get shards() {
           return router.shards
         },
+        clock,
         encryption,
         openBackupParts: (signal: AbortSignal) => openBackupParts(this.#options, signal),
       }
@@ -61,10 +67,11 @@ export class ClusterBackups {
   }
 
   restore(input: RestoreInput, options: RestoreOptions): Promise<RestoreSummary> {
-    const { runtime, router, refreshMap } = this.#options
+    const { runtime, clock, router, refreshMap } = this.#options
     const leaders = new Leaders(this.#options)
     let settleUntilMs: number | undefined
     const target = {
+      clock,
       backupId: () => (router.restore?.isDone ? undefined : router.restore?.backupId),
       shardsByGroup: async (signal: AbortSignal) => {
         // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.

@@ -19,7 +19,8 @@ import { inBackground } from '../base/background.js'
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { formatDateMs, type Runtime, systemRuntime } from '../base/runtime.js'
-import { linkSignals, signalOf } from '../base/signals.js'
+import { linkSignals, signalOf, unlessAborted } from '../base/signals.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { pause } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
 import {
@@ -77,6 +78,8 @@ export interface RestoreSummary extends BackupSummary {
 
 /** A store into which a backup can be restored. */
 export interface RestoreTarget {
+  /** Default: the runtime's wall clock. */
+  readonly clock?: StoreClock
   /** Returns the id of the backup that the store waits for, in hexadecimal, if that is known. */
   readonly backupId?: () => string | undefined
   /** Called when all groups have accepted the backup, before they get its keys. */
@@ -147,14 +150,16 @@ export async function restoreBackup(
     const { head, end, summary, hasTtls } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
     const takenAtMs = (options.keepExpired ?? reader.keepExpired) ? undefined : head.takenAtMs
-    if (hasTtls && takenAtMs !== undefined) checkNotInFuture(takenAtMs, runtime.wallClockMs())
+    const clock: StoreClock = target.clock ?? runtime
+    if (clock.settling !== undefined) await unlessAborted(clock.settling, signal)
+    if (hasTtls && takenAtMs !== undefined) checkNotInFuture(takenAtMs, clock.wallClockMs())
     let entries = 0
     let expired = 0
     for await (const block of reread(reader, head)) {
       // The store is modified only once the second pass has proved to be possible.
       if (block.kind === 'head') await loader.begin(runtime)
       if (block.kind !== 'entries') continue
-      const ageMs = takenAtMs === undefined ? 0 : Math.floor(runtime.wallClockMs() - takenAtMs)
+      const ageMs = takenAtMs === undefined ? 0 : Math.floor(clock.wallClockMs() - takenAtMs)
       for (const saved of block.entries) {
         const entry = afterAge(saved, ageMs)
         if (entry === null) expired++
@@ -163,7 +168,7 @@ export async function restoreBackup(
       entries += block.entries.length
       inBackground(Promise.resolve(options.onProgress?.({ entries, bytes: reader.bytes })))
     }
-    await loader.end(revisionFloor(end.revision, runtime))
+    await loader.end(revisionFloor(end.revision, clock))
     return { ...summary, expired }
   } finally {
     release()

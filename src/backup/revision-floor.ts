@@ -7,7 +7,8 @@
  * 1. The result is never below the highest known revision, and no reading of the clock causes an error.
  * 2. A clock never takes revisions near 2^53, which it would reach in the year 2248.
  */
-import type { Runtime } from '../base/runtime.js'
+
+import type { StoreClock } from '../base/store-clock.js'
 import { warnOnce } from '../base/warn-once.js'
 
 /** No shard sustains a million writes a second, so its revision never overtakes the clock. */
@@ -21,17 +22,15 @@ const latestClockMs = 7_258_118_400_000
  */
 const revisionGap = 2 ** 32
 
-type Clock = Pick<Runtime, 'wallClockMs'>
-
 /** Converts the time to a revision. Returns undefined if the clock is implausible, or behind `highest`. */
-export function clockRevision(highest: number, clock: Clock): number | undefined {
+export function clockRevision(highest: number, clock: StoreClock): number | undefined {
   const nowMs = Math.floor(clock.wallClockMs())
   const revision = nowMs * revisionsPerMs
   return nowMs >= earliestClockMs && nowMs <= latestClockMs && revision >= highest ? revision : undefined
 }
 
 /** Returns the revision above which new writes continue, and emits a warning if the clock cannot provide it. */
-export function revisionFloor(highest: number, clock: Clock): number {
+export function revisionFloor(highest: number, clock: StoreClock): number {
   const revision = clockRevision(highest, clock)
   if (revision !== undefined) return revision
   warnOnce(

@@ -25,6 +25,7 @@ import { checkArgument, checkOptions, checkTimeout } from '../base/options/optio
 import { publicMethods } from '../base/public-calls.js'
 import { isTransient, pollUntil, proportionalDelay } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { pause } from '../base/waiting.js'
 import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { keyBytes } from '../kv/calls/kv-arguments.js'
@@ -55,6 +56,7 @@ import { checkStop, type StopCheck, waitForSafeStop } from './stop-check.js'
 
 /** @internal */
 export interface AdministrationOptions extends ClusterContext {
+  readonly clock: StoreClock
   readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>
   readonly lastBackup: Pick<LastBackup, 'record'>

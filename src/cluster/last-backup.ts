@@ -6,11 +6,11 @@
  * and never too new.
  */
 import { messageOf } from '../base/errors.js'
-import type { Runtime } from '../base/runtime.js'
+import type { StoreClock } from '../base/store-clock.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 
 export interface LastBackupOptions {
-  readonly runtime: Runtime
+  readonly clock: StoreClock
   readonly client: Pick<KvClient, 'readMeta' | 'writeMeta'>
   readonly onWarning: (text: string) => void
 }
@@ -29,8 +29,8 @@ export class LastBackup {
 
   /** Records that a backup has just ended. */
   async record(signal: AbortSignal | undefined): Promise<void> {
-    const { runtime, client, onWarning } = this.#options
-    const value = Buffer.from(JSON.stringify({ endedAtMs: runtime.wallClockMs() }))
+    const { clock, client, onWarning } = this.#options
+    const value = Buffer.from(JSON.stringify({ endedAtMs: clock.wallClockMs() }))
     try {
       await client.writeMeta(key, value, { timeoutMs: writeTimeoutMs, signal })
     } catch (error) {

@@ -8,6 +8,7 @@
 import { type AwaitWithin, createAwaitWithin } from '../base/await-within.js'
 import { release } from '../base/protocol.js'
 import type { Runtime } from '../base/runtime.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { StoreWork } from '../base/store-work.js'
 import type { Limits } from '../protocol/limits.js'
 
@@ -20,6 +21,8 @@ export interface StoreContext {
    * renew must use this clock alone. It is `runtime`, except in a store in memory (testing/heartbeats.ts).
    */
   readonly heartbeatClock: () => Runtime
+  /** The store's time of day. The runtime's wall clock is only this machine's. */
+  readonly clock: StoreClock
   /** Aborts when the store closes. It is for work that may have no call in flight at that time. */
   readonly closing: AbortSignal
   readonly work: StoreWork
@@ -40,8 +43,13 @@ export class Caches {
   }
 }
 
+export interface ContextOptions extends Pick<StoreContext, 'runtime' | 'limits' | 'requestTimeoutMs'> {
+  /** Default: the runtime's wall clock. */
+  readonly clock?: StoreClock
+}
+
 export function createContext(
-  { runtime, limits, requestTimeoutMs }: Pick<StoreContext, 'runtime' | 'limits' | 'requestTimeoutMs'>,
+  { runtime, clock = runtime, limits, requestTimeoutMs }: ContextOptions,
   closing: AbortSignal,
   heartbeatClock = () => runtime,
 ): StoreContext {
@@ -50,6 +58,7 @@ export function createContext(
     release,
     runtime,
     heartbeatClock,
+    clock,
     closing,
     work: new StoreWork(),
     limits,

@@ -78,7 +78,7 @@ export function archivedMember(
   }
   const clusterId = () => router.map.clusterId
   const isAlone = () => router.map.nodes.length === 1
-  return { nodeId, context: client.requestContext, slot, clusterId, isAlone, onNotice }
+  return { nodeId, context: client.requestContext, clock: client.context.clock, slot, clusterId, isAlone, onNotice }
 }
 
 /** A local store also reports through process warnings, because a short script may never read its status. */
@@ -101,6 +101,7 @@ export function archivedLocalStore(
   return {
     nodeId: 'local',
     context: client.requestContext,
+    clock: client.context.clock,
     slot,
     clusterId: () => engine.identity.id,
     location: realPathOf(engine.location),

@@ -5,7 +5,9 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { clientId } from '../base/node-id.js'
 import { systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
+import { waitAtMost } from '../base/waiting.js'
 import { CheckState } from '../cluster/check/check-state.js'
+import { ClusterClock } from '../cluster/cluster-clock.js'
 import { describeCluster } from '../cluster/discovery/seeds.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
@@ -20,6 +22,9 @@ import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
 import { RunDirectory } from './run-directory.js'
 import { createKvClient, defaultRequestTimeoutMs, refreshIntervalMs, watchPeers } from './wiring.js'
+
+/** How long opening waits for the store's time, which usually takes one round trip. */
+const clockWaitMs = 1000
 
 /** Opens a client. If it rejects, nothing stays open. */
 export async function openClient(options: ClientOptions): Promise<Node> {
@@ -56,8 +61,11 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     const router = new Router(map)
     const channel = new DirectChannel({ runtime, messenger, router, local: null })
     const { links } = channel
+    const clock = new ClusterClock({ nodeId, runtime, messenger, router }, 'client')
+    closers.unshift(() => clock.close())
     const client = createKvClient(options, {
       runtime,
+      clock,
       channel,
       router,
       onMapStale: () => keeper.refreshSoon(),
@@ -80,6 +88,8 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     })
     closers.unshift(() => keeper.close())
     keeper.start()
+    clock.start()
+    if (clock.settling !== undefined) await waitAtMost(runtime, clockWaitMs, clock.settling)
     const directory = new RunDirectory(tmpdir())
     closers.unshift(() => directory.remove())
     const tasks = {
@@ -116,6 +126,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
             transport,
             notices,
             links,
+            clock,
             member: null,
             runningJobs,
             thread: false,

@@ -31,9 +31,9 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
       onRefused: (refusal) => emitSafely(() => node?.emit('refused', refusal)),
       whyWaiting: () => node?.whyWaiting(),
     })
-    const { identity, router, messenger, client, keeper, checkState, directory } = member
+    const { identity, router, messenger, client, clock, keeper, checkState, directory } = member
     const { links } = member.channel
-    const shared = { nodeId: identity.nodeId, runtime, router, messenger }
+    const shared = { nodeId: identity.nodeId, runtime, router, messenger, clock }
     const opened = assembleNode(
       {
         ...shared,

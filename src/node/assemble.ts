@@ -42,6 +42,7 @@ export interface NodeBase extends ClusterContext {
 /** Adds locks, jobs and administration to the key-value layer. */
 export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataOptions, 'archive'>): Node {
   const { nodeId, runtime, router, messenger, client, closers } = base
+  const { clock } = client.context
   const { location, ...tasks } = base.tasks
   const { kv } = client
   identifyStore(kv, nodeId, runtime, options.logger)
@@ -59,13 +60,13 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health: Health = base.createHealth(() => runner.running())
   const whyWaiting = () => health.whyWaiting()
-  const administration = { ...base, requestTimeoutMs, whyWaiting }
+  const administration = { ...base, clock, requestTimeoutMs, whyWaiting }
   const checks = new RequestedChecks({ ...administration, isBootstrapping, state: base.checkState })
   closers.unshift(() => checks.close())
   const log: ReportNotice = (level, text, fields) =>
     publishTo(options.logger)({ nodeId, level, text, atMs: runtime.wallClockMs(), ...fields })
   const onWarning = (text: string) => log('warn', text, { code: 'BACKUP_NOT_RECORDED' })
-  const lastBackup = new LastBackup({ runtime, client, onWarning })
+  const lastBackup = new LastBackup({ clock, client, onWarning })
   const encryption = encryptionOf(client, options.archive)
   const cluster = new Administration({ ...administration, checks, lastBackup, encryption })
   const monitor: NodeParts['monitor'] = {
@@ -86,7 +87,8 @@ export function assembleNode(base: NodeBase, options: CommonOptions & Pick<DataO
     runner,
     cluster,
     health,
-    isReady: (status, isLate) => notReadyReasons(status).length === 0 && (isLate || health.hasPolledGroups()),
+    isReady: (status, isLate) =>
+      notReadyReasons(status).length === 0 && (isLate || (health.hasPolledGroups() && clock.settling === undefined)),
     monitor,
     clusterStatus,
     shutdown: new Shutdown(kv, log),

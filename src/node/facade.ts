@@ -34,7 +34,7 @@ const maxNamedProblems = 10
 
 type SharedCalls = Pick<
   Facade,
-  'kv' | 'locks' | 'lock' | 'totals' | 'mapReduce' | 'job' | 'jobs' | 'status' | 'ready' | 'shutdown' | 'close'
+  'kv' | 'locks' | 'now' | 'lock' | 'totals' | 'mapReduce' | 'job' | 'jobs' | 'status' | 'ready' | 'shutdown' | 'close'
 >
 
 /**
@@ -94,6 +94,17 @@ export abstract class Facade<
     this.kv = parts.kv
     this.locks = parts.locks
   }
+
+  /**
+   * Returns the store's time, in milliseconds since 1970, without a request. In a cluster of three or more members, it
+   * is the median of their clocks. In a smaller cluster or a local store it is this process's clock, and a store in
+   * memory has a clock that starts at the real time, and that `advance` moves. You may pass this function to code that
+   * would otherwise call `Date.now()`.
+   *
+   * @example
+   * await store.kv.put('orders/7/paid-at', new Date(store.now()).toISOString())
+   */
+  readonly now = (): number => this.kv.context.clock.wallClockMs()
 
   /**
    * Returns the lock with this name, which all users of the store share. A lock is a lease and can be lost while the

@@ -13,6 +13,7 @@ import type { Cancel } from '../base/runtime.js'
 import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import type { CheckState } from '../cluster/check/check-state.js'
+import type { ClusterClock } from '../cluster/cluster-clock.js'
 import type { ClusterSpace } from '../cluster/cluster-space.js'
 import type { IdentityGuards } from '../cluster/identity/identity-guards.js'
 import type { MemberContext } from '../cluster/member-context.js'
@@ -47,6 +48,7 @@ export interface NodeHealthOptions extends ClusterContext {
   readonly transport: Transport
   readonly notices: Notices
   readonly links: Links
+  readonly clock: ClusterClock
   /** Null for a client. */
   readonly member: MemberParts | null
   readonly runningJobs: () => readonly JobStatus[]
@@ -111,7 +113,7 @@ export class NodeHealth implements Health {
   }
 
   facts(): NodeFacts {
-    const { nodeId: id, runtime, router, transport, notices, links, member, runningJobs, thread } = this.#options
+    const { nodeId: id, runtime, router, transport, notices, links, clock, member, runningJobs, thread } = this.#options
     const { map } = router
     const groups = (member?.engine.status() ?? []).map((status) => ({
       ...status,
@@ -145,6 +147,7 @@ export class NodeHealth implements Health {
       ...(!this.#isClosed && this.failure === null && member?.readiness.facts()),
       ...this.#failures(),
       ...this.#leaderless(),
+      clockOffsetMs: clock.offsetMs,
       brokenLinks: links.broken,
       waitingFor,
       groups,

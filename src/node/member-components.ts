@@ -23,6 +23,7 @@ import { hintsOf, type StartupSettings } from '../cluster/bootstrap/startup.js'
 import { BackgroundChecks } from '../cluster/check/background-checks.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { RepairService } from '../cluster/check/repair-service.js'
+import { ClusterClock } from '../cluster/cluster-clock.js'
 import { ClusterSpace } from '../cluster/cluster-space.js'
 import { OwnAddress } from '../cluster/discovery/own-address.js'
 import { IdentityGuards } from '../cluster/identity/identity-guards.js'
@@ -96,6 +97,7 @@ interface Resources extends MemberContext {
 export interface Member extends Resources, MemberParts {
   readonly channel: DirectChannel
   readonly client: KvClient
+  readonly clock: ClusterClock
   readonly keeper: MapKeeper
   readonly downtime: DowntimeService
   /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
@@ -115,7 +117,7 @@ export function startMember(resources: Resources, options: MemberOptions, settin
   const services = createServices(resources, options, settings)
   const control = createControl(resources, options, settings, identityParts, services)
   const { bootstrapper, guards } = identityParts
-  const { space, backups, digests, channel, relay, client, expiry, downtime } = services
+  const { space, backups, digests, channel, relay, client, clock, expiry, downtime } = services
   const { keeper, checkState, readiness, archiver, controllers, membership } = control
   const stopLoops = () => {
     for (const controller of controllers) controller.close()
@@ -171,6 +173,7 @@ export function startMember(resources: Resources, options: MemberOptions, settin
     channel,
     relay,
     client,
+    clock,
     downtime,
     keeper,
     checkState,
@@ -248,8 +251,10 @@ function createServices(resources: Resources, options: MemberOptions, settings: 
   const channel = new DirectChannel({ runtime, messenger, router, local: { nodeId, service } })
   const relay = new Relay({ runtime, messenger, router })
   channel.onReply((requestId, status, body) => relay.returnReply(requestId, status, body))
+  const clock = new ClusterClock({ nodeId, runtime, messenger, router }, 'member')
   const client = createKvClient(options, {
     runtime,
+    clock,
     channel,
     router,
     whyWaiting,
@@ -272,12 +277,17 @@ function createServices(resources: Resources, options: MemberOptions, settings: 
     ownership,
     longDowntime,
     source: host,
-    peers: exchangeClocks(clockContext, timers, () => events.emit('peerClock')),
+    peers: exchangeClocks(
+      clockContext,
+      timers,
+      () => clock.confirmedMs(),
+      () => events.emit('peerClock'),
+    ),
     location: directory.location,
     onRefused: settings.onLongDowntime,
   })
   events.on('peerClock', () => downtime.refresh())
-  return { space, backups, digests, channel, relay, client, expiry, downtime }
+  return { space, backups, digests, channel, relay, client, clock, expiry, downtime }
 }
 
 /** Creates the keeper of the cluster map, the control loops that act on it, and the membership that starts them. */
@@ -286,7 +296,7 @@ function createControl(
   options: MemberOptions,
   { bootstrap, configuredTimers, createArchiver, events }: MemberSettings,
   { ownAddress, bootstrapper, directoryId, hints, guards: { clones } }: IdentityParts,
-  { space, channel: { links }, client }: Services,
+  { space, channel: { links }, client, clock }: Services,
 ) {
   const { nodeId, runtime, messenger, router, directory, engine, host, ownership, timers, isNew, onNotice, onFailure } =
     resources
@@ -319,6 +329,8 @@ function createControl(
   }
   const isFull = (node: string) => space.isFull(node)
   const controllers: Controller[] = [
+    // The clocks do not depend on the replicas, whose changes wake the other loops.
+    { start: () => clock.start(), wake: () => {}, close: () => clock.close() },
     readiness,
     new OldCopyWatch({ nodeId, runtime, messenger, router, engine, host, timers, refreshMap, onNotice }),
     new Reconciler({
@@ -369,7 +381,7 @@ function createControl(
     }),
     new BackgroundChecks({ nodeId, runtime, messenger, router, host, state: checkState, intervalMs, onNotice }),
     guarding,
-    new InitialRestorer({ nodeId, runtime, messenger, router, host, bootstrap, keeper, onNotice, onFailure }),
+    new InitialRestorer({ nodeId, runtime, clock, messenger, router, host, bootstrap, keeper, onNotice, onFailure }),
     ...(archiver === undefined ? [] : [archiver]),
   ]
   serveTransfers(messenger, host)

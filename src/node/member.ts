@@ -19,6 +19,7 @@ import { timersOf } from '../base/timers.js'
 import { waitAtMost } from '../base/waiting.js'
 import { applyStartupPlan, planStartup } from '../cluster/bootstrap/startup.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
+import { clockMethod } from '../cluster/peer-clocks.js'
 import { statusMethod } from '../cluster/peer-status.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
@@ -222,7 +223,7 @@ function createMessenger(
     nodeId,
     openMethods: ['describe', 'found', 'agree'],
     isStarting: true,
-    clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
+    clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod, clockMethod],
     onRefused: (refusal) => {
       // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
       if (refusal.kind === 'not-open' && !messenger.hasJoined) return

@@ -21,7 +21,7 @@ export const refreshIntervalMs = 1000
 /** Creates the KV client of a member, a client node or a local store. */
 export function createKvClient(
   options: Pick<CommonOptions, 'requestTimeoutMs' | 'attemptTimeoutMs' | 'limits' | 'tuning'>,
-  parts: Pick<KvClientOptions, 'runtime' | 'router' | 'channel' | 'isPaused' | 'onMapStale' | 'whyWaiting'>,
+  parts: Pick<KvClientOptions, 'runtime' | 'clock' | 'router' | 'channel' | 'isPaused' | 'onMapStale' | 'whyWaiting'>,
 ): KvClient {
   const { requestTimeoutMs = defaultRequestTimeoutMs, attemptTimeoutMs = 1000, tuning } = options
   return new KvClient({

@@ -111,7 +111,7 @@ export class Attempt {
   }
 
   #outcomeOfError(error: unknown): Outcome {
-    const { runtime, outcomes, report } = this.#context
+    const { records, outcomes, report } = this.#context
     const claim = this.#claim
     const { job, record } = claim
     if (claim.isCompleted) {
@@ -124,7 +124,7 @@ export class Attempt {
     const due = deferralOf(error)
     if (due === undefined) return claim.isLost ? noOutcome : outcomes.failed(job, record, failureOf(error))
     try {
-      return outcomes.deferred(job, record, dueOf(due, runtime))
+      return outcomes.deferred(job, record, dueOf(due, records.clock))
     } catch (invalid) {
       return this.#outcomeOfError(invalid)
     }

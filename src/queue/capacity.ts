@@ -106,7 +106,7 @@ export class Capacity {
     this.#counting.add(partition.id)
     try {
       const [{ kv, prefix }, { counters }] = [this.#records, kinds[this.#kind]]
-      const options = { prefix, counters, wallClockMs: this.#runtime.wallClockMs(), limit: this.#maxJobs }
+      const options = { prefix, counters, wallClockMs: this.#records.clock.wallClockMs(), limit: this.#maxJobs }
       const [tally] = await tallyQueues(kv, [partition], options)
       let count = 0
       for (const counter of counters) count += tally?.[counter] ?? 0

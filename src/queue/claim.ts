@@ -60,7 +60,7 @@ export async function claimJob(
   const claimKey = records.claimKey(job.id)
   const record: JobRecord = { ...previous, attempts: previous.attempts + 1 }
   const start = formatStart({
-    startedMs: Math.floor(runtime.wallClockMs()),
+    startedMs: Math.floor(records.clock.wallClockMs()),
     worker: records.kv.context.work.processName,
   })
   const value = Buffer.from(rivals.newNonce() + start)

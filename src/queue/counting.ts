@@ -237,7 +237,7 @@ export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions)
   checkArgument('kv', kv, fullStore)
   const { signal, timeoutMs } = checkOptions(waitShape, rawOptions)
   const options = { signal, timeoutMs }
-  const wallClockMs = kv.context.runtime.wallClockMs()
+  const wallClockMs = kv.context.clock.wallClockMs()
   const tallies = await tallyQueues(kv, partitionsOf(kv), { ...options, prefix: queuesPrefix, wallClockMs })
   tallies.sort((one, other) => Buffer.compare(Buffer.from(one.records.prefix), Buffer.from(other.records.prefix)))
   const summaries = await Promise.all(tallies.map((tally) => summaryOf(tally, options)))

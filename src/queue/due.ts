@@ -3,10 +3,10 @@
  *
  * Invariants:
  * 1. A job without a delay is *immediate*: it is due whatever any clock shows, and its time only orders it.
- * 2. The immediate jobs of one process sort in the order of their calls, unless its clock is set back.
+ * 2. The immediate jobs of one process sort in the order of their calls, unless the store's time goes back.
  */
 
-import type { Runtime } from '../base/runtime.js'
+import type { StoreClock } from '../base/store-clock.js'
 
 export interface Due {
   /** Whole milliseconds since the Unix epoch. */
@@ -19,12 +19,12 @@ export const timed = -1
 export const ranksPerMs = 64
 
 /** For each process, its last reading of the clock, and the last position that it has given to a job. */
-const lastByRuntime = new WeakMap<Runtime, { wallClockMs: number; dueMs: number; rank: number }>()
+const lastByClock = new WeakMap<StoreClock, { wallClockMs: number; dueMs: number; rank: number }>()
 
 /** Returns the position of an immediate job, behind those that this process has queued before. */
-export function dueNow(runtime: Runtime): Due {
-  const wallClockMs = Math.floor(runtime.wallClockMs())
-  const last = lastByRuntime.getOrInsertComputed(runtime, () => ({ wallClockMs, dueMs: -1, rank: 0 }))
+export function dueNow(clock: StoreClock): Due {
+  const wallClockMs = Math.floor(clock.wallClockMs())
+  const last = lastByClock.getOrInsertComputed(clock, () => ({ wallClockMs, dueMs: -1, rank: 0 }))
   const isNewTime = wallClockMs > last.dueMs || wallClockMs < last.wallClockMs
   last.wallClockMs = wallClockMs
   last.rank = isNewTime ? 0 : (last.rank + 1) % ranksPerMs
@@ -32,8 +32,8 @@ export function dueNow(runtime: Runtime): Due {
   return { dueMs: last.dueMs, rank: last.rank }
 }
 
-export function dueAfter(runtime: Runtime, delayMs: number): Due {
-  return delayMs > 0 ? { dueMs: Math.ceil(runtime.wallClockMs() + delayMs), rank: timed } : dueNow(runtime)
+export function dueAfter(clock: StoreClock, delayMs: number): Due {
+  return delayMs > 0 ? { dueMs: Math.ceil(clock.wallClockMs() + delayMs), rank: timed } : dueNow(clock)
 }
 
 /** Keeps the position of a job whose time has come, and makes it immediate. */

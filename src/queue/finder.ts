@@ -241,10 +241,11 @@ export class JobFinder {
     let result: SearchResult | undefined
     let delayMs: number
     try {
-      const [wallClockMs, isExcluded] = [runtime.wallClockMs(), this.#isExcluded]
+      if (records.clock.settling !== undefined) await records.clock.settling
+      const [wallClockMs, isExcluded] = [records.clock.wallClockMs(), this.#isExcluded]
       result = await searchPartition({ ...request, records, rivals, wallClockMs, isExcluded, signal })
       if (result.hasLargeValues) this.#keysOnlyUntilMs = runtime.nowMs() + keysOnlyMs
-      delayMs = result.nextDueMs - runtime.wallClockMs()
+      delayMs = result.nextDueMs - records.clock.wallClockMs()
     } catch (error) {
       delayMs = onError(error)
     }
@@ -317,7 +318,8 @@ export class JobFinder {
 
   #onAdded(job: JobKey, event: WatchPut): void {
     const { records, runtime, concurrency, onChange } = this.#options
-    const wallClockMs = runtime.wallClockMs()
+    if (records.clock.settling !== undefined) return this.#searchAt(runtime.nowMs())
+    const wallClockMs = records.clock.wallClockMs()
     if (!isDue(job, wallClockMs) || job.priority === parkedPriority)
       return this.#searchAt(runtime.nowMs() + Math.max(0, job.dueMs - wallClockMs))
     this.#insert(candidateOf(job, partitionOf(records.kv, job.key).id, event))

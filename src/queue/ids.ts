@@ -14,6 +14,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { Runtime } from '../base/runtime.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { formatTag, hasTag, tagOfString } from '../protocol/keys/sharding.js'
 import { type Due, dueNow, ranksPerMs } from './due.js'
 
@@ -77,13 +78,18 @@ export function checkGroup(group: string): void {
 }
 
 /** Generated ids sort by time, so that the dead letters and results of a group are listed in its order. */
-function newIdInGroup(runtime: Runtime): string {
-  const { dueMs, rank } = dueNow(runtime)
+function newIdInGroup(runtime: Runtime, clock: StoreClock): string {
+  const { dueMs, rank } = dueNow(clock)
   return (dueMs * ranksPerMs + rank).toString(16).padStart(14, '0') + randomHex(runtime, 9)
 }
 
 /** Returns the public id of a job of a group. The given id may be a public one already. */
-export function groupedIdOf(runtime: Runtime, group: string, id = newIdInGroup(runtime)): string {
+export function groupedIdOf(
+  runtime: Runtime,
+  clock: StoreClock,
+  group: string,
+  id = newIdInGroup(runtime, clock),
+): string {
   checkGroup(group)
   const prefix = group + groupMark
   const own = id.startsWith(prefix) ? id.slice(prefix.length) : id

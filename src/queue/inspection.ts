@@ -103,13 +103,13 @@ export function completedInfoOf(id: string, { attempts, result }: CompletedStatu
   return { id: publicIdOf(id), state: 'completed', attempts, result, ...definedOf({ group: groupOf(id) }) }
 }
 
-export async function getJob(records: QueueRecords, runtime: Runtime, id: string, options: WaitOptions) {
+export async function getJob(records: QueueRecords, id: string, options: WaitOptions) {
   const location = await locate(records, id, options)
   if (location === undefined) return undefined
   if ('failed' in location) return infoOf(id, 'failed', location.failed)
   if ('completed' in location) return completedInfoOf(id, location.completed)
   const claim = await claimOf(records, location, (key) => records.kv.get(key, options))
-  return queuedInfoOf(location, claim, runtime.wallClockMs())
+  return queuedInfoOf(location, claim, records.clock.wallClockMs())
 }
 
 /** Resolves to the claim of a job that is running. */

@@ -9,7 +9,6 @@
 import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import type { Runtime } from '../base/runtime.js'
 import type { KeyValue, WaitOptions } from '../kv/kv.js'
 import { partitionOf } from '../kv/partitions.js'
 import { checkGroup, idPrefixOf } from './ids.js'
@@ -36,7 +35,6 @@ const keyOf = ({ key }: KeyValue) => asBuffer(key).toString()
 
 export class JobList {
   readonly #records: QueueRecords
-  readonly #runtime: Runtime
   readonly #state: JobState | undefined
   readonly #group: string | undefined
   readonly #options: WaitOptions
@@ -45,12 +43,11 @@ export class JobList {
   /** By the id of the job. They are read when the list meets a job that may be running. */
   #claims: Map<string, KeyValue> | undefined
 
-  constructor(records: QueueRecords, runtime: Runtime, { state, group, signal, timeoutMs }: ListJobsOptions) {
+  constructor(records: QueueRecords, { state, group, signal, timeoutMs }: ListJobsOptions) {
     if (state !== undefined && !states.includes(state))
       throw new InvalidArgumentError(`Expected \`state\` to be one of ${states.join(', ')}, got ${describe(state)}`)
     if (group !== undefined) checkGroup(group)
     this.#records = records
-    this.#runtime = runtime
     this.#state = state
     this.#group = group
     this.#options = { signal, timeoutMs }
@@ -132,7 +129,7 @@ export class JobList {
   async #running(id: string, claim: KeyValue): Promise<JobInfo | undefined> {
     const location = await locate(this.#records, id, this.#options)
     const isRunning = location !== undefined && 'job' in location && location.entry.version > 1
-    return isRunning ? queuedInfoOf(location, claim, this.#runtime.wallClockMs()) : undefined
+    return isRunning ? queuedInfoOf(location, claim, this.#records.clock.wallClockMs()) : undefined
   }
 
   async *#queued(prefix: string, gte: string): AsyncGenerator<Listed, void, void> {
@@ -153,7 +150,7 @@ export class JobList {
       if (found.version > 1) this.#claims ??= await this.#readClaims()
       const [claim, wallClockMs] = [
         found.version > 1 ? this.#claims!.get(job.id) : undefined,
-        this.#runtime.wallClockMs(),
+        this.#records.clock.wallClockMs(),
       ]
       const state = stateOf(job, claim, wallClockMs)
       if ((this.#state ?? state) !== state) {
@@ -172,8 +169,10 @@ export class JobList {
   /** Returns a key up to which the rest of a job's lane has no wanted jobs. */
   #endOfState(job: JobKey, state: JobState): string {
     const records = this.#records
-    if (state === 'delayed') return records.endOfDelayed(job, this.#runtime.wallClockMs())
-    return this.#state === 'delayed' ? records.positionInLane(job, Math.floor(this.#runtime.wallClockMs()) + 1) : ''
+    if (state === 'delayed') return records.endOfDelayed(job, this.#records.clock.wallClockMs())
+    return this.#state === 'delayed'
+      ? records.positionInLane(job, Math.floor(this.#records.clock.wallClockMs()) + 1)
+      : ''
   }
 
   async #readClaims(): Promise<Map<string, KeyValue>> {

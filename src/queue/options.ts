@@ -4,7 +4,8 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
-import { formatDateMs, type Runtime } from '../base/runtime.js'
+import { formatDateMs } from '../base/runtime.js'
+import type { StoreClock } from '../base/store-clock.js'
 import { type Due, dueAfter, dueNow, timed } from './due.js'
 import { maxPriority, type Retries, type Tracking } from './records.js'
 import { suspectCrashes } from './suspects.js'
@@ -76,15 +77,15 @@ export function checkDue({ runAt, delayMs }: DueOptions): void {
 }
 
 /** A time in the past becomes the present, so that the job does not overtake those that are waiting. */
-export function dueOf(options: DueOptions, runtime: Runtime): Due {
+export function dueOf(options: DueOptions, clock: StoreClock): Due {
   checkDue(options)
-  if (options.runAt === undefined) return dueAfter(runtime, options.delayMs ?? 0)
-  const [runAtMs, wallClockMs] = [Number(options.runAt), runtime.wallClockMs()]
+  if (options.runAt === undefined) return dueAfter(clock, options.delayMs ?? 0)
+  const [runAtMs, wallClockMs] = [Number(options.runAt), clock.wallClockMs()]
   if (looksLikeSeconds(runAtMs, wallClockMs))
     throw new InvalidArgumentError(
       `Expected \`runAt\` in milliseconds, got ${runAtMs}, which would be ${formatDateMs(runAtMs)}: multiply Unix seconds by 1000`,
     )
-  return runAtMs > wallClockMs ? { dueMs: Math.ceil(runAtMs), rank: timed } : dueNow(runtime)
+  return runAtMs > wallClockMs ? { dueMs: Math.ceil(runAtMs), rank: timed } : dueNow(clock)
 }
 
 /** Throws InvalidArgumentError if one of these options, which would take a job out of its group's order, is given. */

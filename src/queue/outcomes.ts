@@ -104,7 +104,7 @@ export class Outcomes {
     const delayMs = backoff(counted - 1, retryAfterMs, maxRetryAfterMs)
     // On the manual clock of a store in memory, applications test for exact times.
     const retryInMs = Math.ceil(this.#runtime.isManual ? delayMs : jitter(this.#runtime, delayMs, 1, 0.5))
-    const due = dueAfter(this.#runtime, retryInMs)
+    const due = dueAfter(this.#records.clock, retryInMs)
     const alternatives = withShorterErrors(failed).map((each) => this.#requeued(job, due, each))
     return { kind: 'failed', alternatives, error, retryInMs }
   }
@@ -141,7 +141,7 @@ export class Outcomes {
 
   #deadLettered(job: JobKey, record: JobRecord): Outcome {
     const records = this.#records
-    const letter = { ...record, failedMs: this.#runtime.wallClockMs() }
+    const letter = { ...record, failedMs: this.#records.clock.wallClockMs() }
     const alternatives = withShorterErrors(letter).map((failed) => [
       ...records.dequeue(job),
       records.put(records.failedKey(job.id), failed, this.#settings.keepFailedMs),

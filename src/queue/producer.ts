@@ -20,6 +20,7 @@ import { JobEditor, removalOf } from './edits.js'
 import type { GroupWriter } from './groups/group-writer.js'
 import { checkJobId, groupedIdOf, newJobId, storedIdOf, tagOfNear } from './ids.js'
 import { locate } from './inspection.js'
+import { awaitsTime, untilTimeIsKnown } from './known-time.js'
 import { checkInOrder, checkRange, dueOf, type Settings, trackingOf } from './options.js'
 import { Placement } from './placement.js'
 import { type JobRecord, maxJobBytes, type QueueRecords } from './records.js'
@@ -64,7 +65,8 @@ export class Producer {
   async add(data: unknown, options: AddOptions, origin: Origin): Promise<{ id: string; isAdded: boolean }> {
     const limit = this.#records.kv.context.work.limits.writes
     if (options.group === undefined) {
-      const job = this.prepare(data, options, origin)
+      let job = this.prepare(data, options, origin)
+      if (awaitsTime(this.#records, options)) job = await this.prepareAgain(job, options, origin)
       const bytes = job.operations[0]!.value.length
       return { id: job.id, isAdded: await limit.during(1, bytes, () => this.#write(job, options)) }
     }
@@ -85,7 +87,7 @@ export class Producer {
   /** Encodes a job without a group. Throws InvalidArgumentError. */
   prepare(data: unknown, options: AddOptions, origin: Origin): NewJob {
     const { near } = options
-    const due = dueOf(options, this.#runtime)
+    const due = dueOf(options, this.#records.clock)
     if (options.id !== undefined) checkJobId(options.id, near)
     else if (options.replace) throw new InvalidArgumentError('`replace` needs the `id` of the job to replace')
     const record = this.#recordOf(data, options, origin)
@@ -97,10 +99,19 @@ export class Producer {
     return { id, operations, capacity: isDelayed ? this.#delayed : this.#due }
   }
 
+  /** Encodes a job again once the store's time is known. The caller may have changed its data by then. */
+  async prepareAgain(job: NewJob, options: AddOptions, origin: Origin): Promise<NewJob> {
+    const records = this.#records
+    const { value } = job.operations[0]!
+    await records.kv.context.work.limits.writes.during(1, value.length, () => untilTimeIsKnown(records, options))
+    const { data }: JobRecord = JSON.parse(Buffer.from(value).toString())
+    return this.prepare(data, options, origin)
+  }
+
   /** Encodes a job that has a group. Throws InvalidArgumentError. */
   prepareInGroup(data: unknown, options: AddOptions, origin: Origin): { id: string; value: PutOperation['value'] } {
     checkInOrder(options)
-    const id = groupedIdOf(this.#runtime, options.group!, options.id)
+    const id = groupedIdOf(this.#runtime, this.#records.clock, options.group!, options.id)
     const record = this.#recordOf(data, options, origin)
     const value = this.#records.json.encode(record)
     checkJobBytes(value.length, record)

@@ -30,6 +30,7 @@ import { GroupWriter } from './groups/group-writer.js'
 import { checkGroup, groupOf, publicIdOf, storedIdOf } from './ids.js'
 import { awaitResult, getJob } from './inspection.js'
 import { JobChanges } from './job-changes.js'
+import { awaitsTime, untilTimeIsKnown } from './known-time.js'
 import { checkConfigure } from './limits/changes.js'
 import { StoredConfiguration } from './limits/configuration.js'
 import type { ConfigureOptions, QueueConfiguration } from './limits/types.js'
@@ -94,12 +95,13 @@ export class Queue<Data = unknown, Result = unknown> {
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
-    const { runtime = kv.context.runtime, ...given } = takeOptions(queueShapes.queue, options)
+    const { runtime: simulated, ...given } = takeOptions(queueShapes.queue, options)
+    const runtime = simulated ?? kv.context.runtime
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
     this.#settings = settingsOf(given)
-    const records = new QueueRecords(kv, name)
+    const records = new QueueRecords(kv, name, simulated)
     this.#records = records
     this.#origin = { retries: retriesOf(given) }
     this.#context = { records, runtime, configuration: new StoredConfiguration(records, runtime) }
@@ -164,7 +166,9 @@ export class Queue<Data = unknown, Result = unknown> {
     data: Data,
     rawOptions?: Omit<AddOptions, 'transaction' | 'id' | 'group' | 'replace'>,
   ): Promise<BatchOperation[]> {
-    const job = this.#producer.prepare(data, checkOptions(queueShapes.jobOperations, rawOptions), this.#origin)
+    const options = checkOptions(queueShapes.jobOperations, rawOptions)
+    let job = this.#producer.prepare(data, options, this.#origin)
+    if (awaitsTime(this.#records, options)) job = await this.#producer.prepareAgain(job, options, this.#origin)
     await job.capacity.reserve()
     return [...job.operations]
   }
@@ -198,10 +202,11 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async reschedule(id: string, rawOptions: DueOptions & ChangeJobOptions): Promise<boolean> {
     const options = checkOptions(queueShapes.rescheduleJob, rawOptions)
-    return withOptionalTransaction(this.#records, options, () => {
+    return withOptionalTransaction(this.#records, options, async () => {
       if (options.runAt === undefined && options.delayMs === undefined)
         throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
-      return this.#changes.reschedule(checkedId(id), dueOf(options, this.#runtime), options)
+      if (awaitsTime(this.#records, options)) await untilTimeIsKnown(this.#records, options)
+      return this.#changes.reschedule(checkedId(id), dueOf(options, this.#records.clock), options)
     })
   }
 
@@ -244,7 +249,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async get(id: string, rawOptions?: WaitOptions): Promise<JobInfo<Data, Result> | undefined> {
     const options = this.#checkCall(id, rawOptions)
-    return (await getJob(this.#records, this.#runtime, storedIdOf(id), options)) as JobInfo<Data, Result> | undefined
+    return (await getJob(this.#records, storedIdOf(id), options)) as JobInfo<Data, Result> | undefined
   }
 
   #checkCall(id: string, options?: WaitOptions): WaitOptions {
@@ -261,7 +266,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async *list(options?: ListJobsOptions): AsyncGenerator<JobInfo<Data, Result>, void, void> {
     const { limit = Number.POSITIVE_INFINITY, ...selection } = checkOptions(queueShapes.listJobs, options)
-    const list = new JobList(this.#records, this.#runtime, selection)
+    const list = new JobList(this.#records, selection)
     if (!(limit >= 0 && Math.floor(limit) === limit))
       throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 0, got ${limit}`)
     let remaining = limit
@@ -284,7 +289,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async page(rawOptions?: PageJobsOptions): Promise<JobPage<Data, Result>> {
     const options = checkOptions(queueShapes.pageJobs, rawOptions)
-    return (await new JobList(this.#records, this.#runtime, options).page(options)) as JobPage<Data, Result>
+    return (await new JobList(this.#records, options).page(options)) as JobPage<Data, Result>
   }
 
   /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
@@ -307,7 +312,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async counts(options?: WaitOptions): Promise<JobCounts> {
     const { signal, timeoutMs } = checkOptions(waitShape, options)
-    return countJobs(this.#records, this.#runtime.wallClockMs(), { signal, timeoutMs })
+    return countJobs(this.#records, this.#records.clock.wallClockMs(), { signal, timeoutMs })
   }
 
   /**
@@ -391,7 +396,7 @@ export class Queue<Data = unknown, Result = unknown> {
       if (group === undefined) this.#producer.prepare(data, {}, {})
       else this.#producer.prepareInGroup(data, { group }, {})
     }
-    return new StoredSchedules(this.#records, this.#runtime, checkJob, this.#origin.retries)
+    return new StoredSchedules(this.#records, checkJob, this.#origin.retries)
   }
 
   /** A job without a group goes to the shard of its schedule, so that the transaction needs no other. */
@@ -458,7 +463,8 @@ export class Queue<Data = unknown, Result = unknown> {
   async retry(id: string, rawOptions?: RetryJobOptions): Promise<boolean> {
     const storedId = checkedId(id)
     const options = checkOptions(queueShapes.retryJob, rawOptions)
-    return this.#changes.retry(storedId, dueOf(options, this.#runtime), options)
+    if (awaitsTime(this.#records, options)) await untilTimeIsKnown(this.#records, options)
+    return this.#changes.retry(storedId, dueOf(options, this.#records.clock), options)
   }
 
   /** Deletes a dead-lettered job. Resolves to false if there is no such job. */

@@ -11,7 +11,7 @@
  *     cancelled/ID           tells the worker of a running job to stop; the value is the revision of the job
  *     alone/ID               a marker with a TTL that workers of 0.2.0 stored; it is ignored
  *     config/, concurrency/, rate/     the settings and limits of the whole queue (limits/)
- *     cron/, cron-due/, cron-clock/    schedules (schedules/)
+ *     cron/, cron-due/                 schedules (schedules/)
  *
  * The jobs of groups have their own `status/`, `taken/` and `failed/` under `grouped/`, where no earlier release looks.
  * These keys are there too. The claims and lanes sort last, so that one range has all the keys that workers watch.
@@ -33,6 +33,7 @@
  */
 
 import { asBuffer } from '../base/bytes.js'
+import type { StoreClock } from '../base/store-clock.js'
 import type { TraceHeaders } from '../base/tracing.js'
 import { plainJson } from '../base/values/json-text.js'
 import type { BatchOperation, KeyValue, PutOperation } from '../kv/kv.js'
@@ -154,6 +155,7 @@ export class QueueRecords {
   constructor(
     readonly kv: Store,
     readonly name: string,
+    readonly clock: StoreClock = kv.context.clock,
   ) {
     this.prefix = `${queuesPrefix}${name}/`
     this.plainPrefix = `${this.prefix}ready/`

@@ -45,7 +45,7 @@ export interface QueueOptions {
   readonly jobTimeoutMs?: number | undefined
   /** How long after a worker's death its jobs become available again, in milliseconds. Default: 10,000. */
   readonly leaseMs?: number | undefined
-  /** The source of time, timers and randomness, for simulations. Default: the system's. */
+  /** The source of time, timers and randomness, for simulations. Its wall clock replaces the store's time. */
   readonly runtime?: Runtime | undefined
 }
 
@@ -212,7 +212,7 @@ export interface JobInfo<Data = unknown, Result = unknown> {
   readonly group?: string
   /** Present if a schedule has added the job, until it has completed. */
   readonly occurrence?: Occurrence
-  /** When the attempt of a running job has started, by the clock of its worker. */
+  /** When the attempt of a running job has started, in the store's time. */
   readonly startedMs?: number
   /** The process in which the job is running: its node's id, if any, its host name and its process id. */
   readonly worker?: string

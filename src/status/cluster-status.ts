@@ -20,6 +20,7 @@ import { askNode } from '../transport/rpc/node-context.js'
 import { archiveProblems, archiveWarnings, mergeArchives, standbyWarnings } from './archive.js'
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
+import { clockWarnings } from './clock.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
 import {
   copyWarnings,
@@ -303,6 +304,7 @@ function findingsOfCluster(
       const texts = [
         ...copyWarnings(status),
         ...certificateWarnings(status.certificates),
+        ...clockWarnings(status),
         ...storageWarnings(status),
         ...spaceWarnings(status),
       ]
@@ -328,7 +330,9 @@ function findingsOfCluster(
   }
   if (own.role === 'client') {
     problems.push(...certificateProblems(own.certificates).map((text) => `this client: ${text}`))
-    warnings.push(...certificateWarnings(own.certificates).map((text) => `this client: ${text}`))
+    warnings.push(
+      ...[...certificateWarnings(own.certificates), ...clockWarnings(own)].map((text) => `this client: ${text}`),
+    )
   }
   return { problems, warnings }
 }

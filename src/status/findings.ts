@@ -15,6 +15,7 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { archiveProblems, archiveWarnings, standbyWarnings } from './archive.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
+import { clockWarnings } from './clock.js'
 import { checkProblems, storageWarnings } from './corruption.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
 import type { LocalStatus } from './store-status.js'
@@ -109,6 +110,7 @@ export function ownWarnings(facts: NodeFacts): string[] {
     ...(drain === undefined ? [] : [describeDrain(drain)]),
     ...copyWarnings(facts),
     ...certificateWarnings(certificates),
+    ...clockWarnings(facts),
     ...storageWarnings(facts),
     ...spaceWarnings(facts),
     ...linkWarnings([facts]),

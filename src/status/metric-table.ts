@@ -206,8 +206,8 @@ const queuesAndBackups = {
       'is none. It reaches 60 in an idle cluster. Only members with the option `archive` report it.',
   ),
   backup_last_timestamp_seconds: gauge(
-    'When the last complete backup of the cluster ended, in seconds since the Unix epoch, by the clock of the node ' +
-      'or client that took it. It is stored in the cluster, so it survives restarts.',
+    'When the last complete backup of the cluster ended, in seconds since the Unix epoch, by the time of the store.' +
+      ' It is stored in the cluster, so it survives restarts.',
   ),
 }
 

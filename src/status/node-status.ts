@@ -142,6 +142,11 @@ export interface NodeStatus {
   readonly unreachable?: readonly { readonly id: string; readonly reason: string }[]
   /** The members that this node has tried and failed to reach directly. Nodes before protocol 3 omit it. */
   readonly brokenLinks?: readonly BrokenLink[]
+  /**
+   * How many milliseconds this process's clock is ahead of `store.now()`, or behind it if negative. It is 0 while they
+   * differ by at most 250 ms. Nodes of 0.5.0 omit it.
+   */
+  readonly clockOffsetMs?: number
   /** The `problems` that concern node ids, such as another process with this node's id. Absent for a client. */
   readonly identityProblems?: readonly string[]
   /** How many requests this node has forwarded and dropped as a relay since it was opened. Absent for a client. */

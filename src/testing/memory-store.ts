@@ -93,12 +93,6 @@ export class MemoryStore extends Facade<LocalStatus> {
   }
 
   /**
-   * Returns the time of the store's clock, in milliseconds since 1970. It starts at the real time. Pass this function
-   * to code that would otherwise call `Date.now()`.
-   */
-  readonly now = (): number => this.#clock.wallClockMs()
-
-  /**
    * Moves the clock of all connections forward by `durationMs` milliseconds. Keys expire, leases are renewed or lost,
    * calls time out and queue jobs start, each at its own time. It resolves when the store calls that they caused have
    * finished, and does not wait for your own I/O or timers. `advance(0)` only lets pending calls finish.

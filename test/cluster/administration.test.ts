@@ -125,6 +125,7 @@ describe('cluster changes whose responses are lost', () => {
       store: async () => {},
     })
     return new Administration({
+      clock: runtime,
       nodeId: 'client',
       runtime,
       messenger,

@@ -331,18 +331,6 @@ describe('a stored schedule and wrong clocks', () => {
       expect(jobs).to.have.length(1)
     }))
 
-  for (const isChange of [false, true])
-    it(`follows the worker if it is ${isChange ? 'changed' : 'created'} from a clock that is a year ahead`, () =>
-      simulate(async (simulation) => {
-        const [right, ahead] = [start(simulation, 'right'), start(simulation, 'ahead', yearMs)]
-        await using _worker = right.work()
-        if (isChange) await right.queue.schedule('a', { cron: '@daily', data: 'a' })
-        await simulation.runtime.sleep(1000)
-        await ahead.queue.schedule('a', everyMinute)
-        await simulation.runtime.sleep(3 * minuteMs)
-        expect([right.jobs.length, right.errors]).to.deep.equal([3, []])
-      }))
-
   it('gets no jobs for the time before it existed from a worker whose clock is a year behind', () =>
     simulate(async (simulation) => {
       const [right, behind] = [start(simulation, 'right'), start(simulation, 'behind', -yearMs)]
@@ -353,7 +341,7 @@ describe('a stored schedule and wrong clocks', () => {
       await using _second = right.work()
       await simulation.runtime.sleep(2 * minuteMs)
       expect([...right.jobs, ...behind.jobs]).to.have.members([nextMs, nextMs + minuteMs])
-      expect(behind.errors).to.have.length(1)
+      expect(behind.errors).to.deep.equal([])
     }))
 
   it('gets no jobs for the past if it is changed from a clock that is a year behind', () =>
@@ -364,17 +352,6 @@ describe('a stored schedule and wrong clocks', () => {
       await using _worker = right.work()
       await simulation.runtime.sleep(2 * minuteMs)
       expect(right.jobs).to.have.length(2)
-    }))
-
-  it('makes up for missed occurrences again once a corrected timer has had a job', () =>
-    simulate(async (simulation) => {
-      const right = start(simulation, 'right')
-      await start(simulation, 'ahead', yearMs).queue.schedule('a', { ...everyMinute, missed: 'all' })
-      await using _worker = right.work()
-      await simulation.runtime.sleep(minuteMs)
-      right.process.setWallClock(10 * minuteMs)
-      await simulation.runtime.sleep(minuteMs)
-      expect(right.jobs).to.have.length(12)
     }))
 
   it('repeats no occurrence if it is changed after the clock has gone back by an hour', () =>
@@ -389,42 +366,21 @@ describe('a stored schedule and wrong clocks', () => {
       expect([jobs.length, (await queue.schedules())[0]!.nextMs]).to.deep.equal([5, jobs[4]! + 1000])
     }))
 
-  it('keeps its due occurrences, but not its old pattern, after a change from a clock that is ahead', () =>
+  it('waits after a job from a clock that is a year ahead, and can be set again', () =>
     simulate(async (simulation) => {
-      const right = start(simulation, 'right')
-      await right.queue.schedule('a', { cron: everySecond, data: 'a', missed: 'all' })
-      await simulation.runtime.sleep(5100)
-      await start(simulation, 'ahead', yearMs).queue.schedule('a', { ...everyMinute, missed: 'all' })
-      await using _worker = right.work()
-      await simulation.runtime.sleep(minuteMs)
-      expect(right.jobs).to.have.length(5 + 1)
+      const { runtime, until } = simulation
+      const { process, queue, jobs, work } = start(simulation, 'only')
+      await queue.schedule('a', everyMinute)
+      process.setWallClock(yearMs)
+      await using _worker = work()
+      await until(() => jobs.length === 1)
+      process.setWallClock(-yearMs)
+      await runtime.sleep(2 * minuteMs)
+      expect(jobs).to.have.length(1)
+
+      await queue.unschedule('a')
+      await queue.schedule('a', everyMinute)
+      await runtime.sleep(2 * minuteMs)
+      expect(jobs).to.have.length(3)
     }))
-
-  for (const observer of ['the same worker', 'a running worker', 'a later worker'])
-    it(`is reported by ${observer} after a job from a clock that is a year ahead, and can be set again`, () =>
-      simulate(async (simulation) => {
-        const { runtime, until } = simulation
-        const ahead = start(simulation, 'ahead')
-        const right = observer === 'the same worker' ? ahead : start(simulation, 'right')
-        await right.queue.schedule('a', everyMinute)
-        if (observer === 'a running worker') right.work()
-        await runtime.sleep(1000)
-        ahead.process.setWallClock(yearMs)
-        const worker = ahead.work()
-        await until(() => ahead.jobs.length === 1)
-        if (right === ahead) ahead.process.setWallClock(-yearMs)
-        else await worker.close()
-        if (observer === 'a later worker') right.work()
-        right.jobs.length = 0
-        await runtime.sleep(2 * minuteMs)
-        expect(right.jobs).to.deep.equal([])
-        expect(right.errors).to.have.length(1)
-        expect(right.errors[0]).to.include({ code: 'WRONG_CLOCK' })
-        expect(right.errors[0]!.message).to.match(/Schedule "a".*`unschedule` and then `schedule`/)
-
-        await right.queue.unschedule('a')
-        await right.queue.schedule('a', everyMinute)
-        await runtime.sleep(2 * minuteMs)
-        expect(right.jobs).to.have.length(2)
-      }))
 })

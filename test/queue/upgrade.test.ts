@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
+import { systemRuntime } from '../../src/base/runtime.js'
 import type { Node } from '../../src/index.js'
 import { type AddOptions, type JobState, type Queue, type QueueOptions, RetryLater } from '../../src/queue/index.js'
 import { until } from '../support/conditions.js'
@@ -187,5 +188,26 @@ describe('a queue in a cluster of two members of the last release and one of thi
     await until(() => times.length >= 3, 'three occurrences')
     expect(await current().unschedule('tick')).to.equal(true)
     expect(times).to.deep.equal(times.map((_, at) => times[0]! + 1000 * at))
+  })
+
+  it('hands a schedule from one build to the other and back, and leaves none of its markers', async () => {
+    await old().schedule('tick', { cron: '* * * * * *', data: 'tick', group: 'ticks', missed: 'all' })
+    const [times, errors]: [number[], unknown[]] = [[], []]
+    for (const open of [current, old, current]) {
+      const { nextMs } = (await open().schedules())[0]!
+      const onError = (error: unknown) => errors.push(error)
+      await using _worker = open().work(({ occurrence }) => void times.push(occurrence!.atMs), { onError })
+      await until(() => times.includes(nextMs), 'the next occurrence')
+    }
+    await current().unschedule('tick')
+    expect([times, errors]).to.deep.equal([times.map((_, at) => times[0]! + 1000 * at), []])
+    expect(await nodes[0]!.kv.count({ prefix: `queues/${current().name}/cron` })).to.equal(0)
+  })
+
+  it("gives a client with a wrong clock the store's time, from the clocks of both builds", async () => {
+    const runtime = { ...systemRuntime, wallClockMs: () => Date.now() + 9 * hourMs }
+    await using client = await currentBuild.openNode({ role: 'client', seeds, transport: currentBuild.tcp(), runtime })
+    await client.ready()
+    expect(client.now()).to.be.closeTo(Date.now(), 5000)
   })
 })

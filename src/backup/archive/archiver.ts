@@ -11,6 +11,7 @@ import { ConditionFailedError, messageOf } from '../../base/errors.js'
 import { failureFields, type ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
+import type { StoreClock } from '../../base/store-clock.js'
 import { Waiters, waitAtMost } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { openObjectStore } from '../../objects/open.js'
@@ -32,6 +33,7 @@ export interface RecordSlot {
 export interface ArchivedStore {
   readonly nodeId: string
   readonly context: PinContext
+  readonly clock: StoreClock
   readonly slot: RecordSlot
   readonly clusterId: () => string
   /** Distinguishes a local store from its copies, which have the same id. */
@@ -71,6 +73,7 @@ export class Archiver {
   readonly #archived: ArchivedStore
   readonly #runtime: Runtime
   readonly #envelope: Envelope
+  /** On the monotonic clock, because the store's time is not known yet. */
   readonly #openedAtMs: number
   readonly #closed = sharedController()
   readonly #waiters = new Waiters()
@@ -100,7 +103,7 @@ export class Archiver {
     this.#archived = archived
     this.#runtime = archived.context.runtime
     this.#envelope = new Envelope(keysOf(options))
-    this.#openedAtMs = this.#runtime.wallClockMs()
+    this.#openedAtMs = this.#runtime.nowMs()
   }
 
   start(): void {
@@ -120,9 +123,11 @@ export class Archiver {
 
   status(): ArchiveStatus {
     const { to = this.#store.location, archiver = null, error = null, progress } = this.#record ?? {}
-    const sinceMs = progress?.lastPoint?.startedAtMs ?? progress?.sinceMs ?? this.#openedAtMs
+    const sinceMs = progress?.lastPoint?.startedAtMs ?? progress?.sinceMs
     // A point in the future shows that the archiver's clock was set back, or merely that another member's is behind.
-    const ageMs = Math.ceil(this.#runtime.wallClockMs() - sinceMs)
+    const ageMs = Math.ceil(
+      sinceMs === undefined ? this.#runtime.nowMs() - this.#openedAtMs : this.#archived.clock.wallClockMs() - sinceMs,
+    )
     return {
       to,
       isEncrypted: (progress ?? this.#envelope).keyId !== '',
@@ -151,7 +156,7 @@ export class Archiver {
    */
   async finish(): Promise<void> {
     const hasStopped = this.#closed.signal.aborted
-    this.#closingSinceMs = this.#runtime.wallClockMs()
+    this.#closingSinceMs = this.#archived.clock.wallClockMs()
     this.#closingAfter = this.#record?.progress.sequence
     this.#tenure?.finish()
     this.#waiters.wakeAll()
@@ -180,6 +185,7 @@ export class Archiver {
   /** Resolves when the archiver closes, to whether a last point is stored. */
   async #run(): Promise<boolean> {
     const { signal } = this.#closed
+    await this.#archived.clock.settling
     while (!signal.aborted) {
       try {
         await this.#read()
@@ -257,12 +263,12 @@ export class Archiver {
   }
 
   async #serve(): Promise<boolean> {
-    const { nodeId, context, clusterId, opened, onNotice } = this.#archived
+    const { nodeId, context, clock, clusterId, opened, onNotice } = this.#archived
     const [runtime, store, envelope] = [this.#runtime, this.#store, this.#envelope]
     const newTimeline = () => `${clusterId()}-${Buffer.from(runtime.randomBytes(4)).toString('hex')}`
     const progress =
       this.#record?.progress ??
-      newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs(), this.#inherited?.progress)
+      newProgress(newTimeline(), envelope.keyId, clock.wallClockMs(), this.#inherited?.progress)
     const claim = {
       origin: this.#origin,
       archiver: nodeId,
@@ -282,7 +288,7 @@ export class Archiver {
       onGap: (reason: string) =>
         onNotice('warn', `the archive has a gap until a new base copy is complete: ${reason}`, { code: 'ARCHIVE_GAP' }),
     }
-    const parts = { runtime, store, envelope, context, opened, newTimeline, signal: this.#closed.signal }
+    const parts = { runtime, clock, store, envelope, context, opened, newTimeline, signal: this.#closed.signal }
     this.#tenure = new Tenure({ ...this.#settings, ...parts, ...callbacks }, record)
     if (this.#isClosing) this.#tenure.finish()
     return this.#tenure.run()

@@ -9,9 +9,11 @@
  * 3. A point is stored only if the destination has the segments that it needs, as far as the last inspection showed.
  * 4. A destination that has lost the timeline gets nothing until an operator asks for a new one.
  */
+
 import { crc32 } from 'node:zlib'
 import { RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { StoreClock } from '../../base/store-clock.js'
 import { pause } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import type { Envelope } from './envelope.js'
@@ -26,6 +28,7 @@ import { type Head, isPoint, nameOf, type Point, type SegmentContent, type Segme
 
 export interface ChainWriterOptions {
   readonly runtime: Runtime
+  readonly clock: StoreClock
   readonly store: ObjectStore
   readonly envelope: Envelope
   readonly source: StoreSource
@@ -125,7 +128,7 @@ export class ChainWriter {
 
   /** Appends one segment, or only reads changes for a later one. Resolves to whether it has used the destination. */
   async step(): Promise<boolean> {
-    const { runtime, sampler, retentionMs, requestPoint } = this.#options
+    const { clock, sampler, retentionMs, requestPoint } = this.#options
     const isBetweenPoints =
       Number.isFinite(this.#inspectAtMs) && this.#progress.positions !== null && sampler.queue.length === 0
     if (isBetweenPoints && this.#hasChanges && sizeOf(this.#read.pages) < minSegmentBytes) {
@@ -138,8 +141,8 @@ export class ChainWriter {
       this.#chainSerial = requestPoint()
       this.#sample = undefined
     }
-    if (needsCopy(this.#progress, retentionMs, runtime.wallClockMs()))
-      this.#progress = withNewCopy(this.#progress, runtime.wallClockMs())
+    if (needsCopy(this.#progress, retentionMs, clock.wallClockMs()))
+      this.#progress = withNewCopy(this.#progress, clock.wallClockMs())
     this.#sample ??= sampler.next(this.#chainSerial, catchUpFactor * Math.min(...this.#appendMs))
     const isSegmentDue = sizeOf(this.#read.pages) >= minSegmentBytes
     if (this.#isCopying && (this.#isCopyTurn || !(this.#sample || isSegmentDue))) await this.#appendEntries()
@@ -184,7 +187,7 @@ export class ChainWriter {
 
   /** Starts over if the chain cannot be continued in the destination. */
   async #inspect(): Promise<void> {
-    const { runtime, envelope, source } = this.#options
+    const { runtime, clock, envelope, source } = this.#options
     const progress = this.#progress
     const { sequence, keyId } = progress
     const state = await inspect(this.#timeline, progress, source, { id: this.#id, lastForeign: this.#lastForeign })
@@ -193,7 +196,7 @@ export class ChainWriter {
     else if (sequence > 0 && keyId !== '' && envelope.keyId === '')
       throw new RefusedError('WRONG_KEY', 'The archive is encrypted: set `encryptionKey`, or use another destination')
     else if (state === 'incomplete') {
-      const sinceMs = runtime.wallClockMs()
+      const sinceMs = clock.wallClockMs()
       const next = { ...withGap(progress), keyId: envelope.keyId, lastPoint: null, sinceMs }
       await this.#startOver(next, 'objects are missing from the destination')
     } else if (keyId !== envelope.keyId) await this.#changeKey()
@@ -216,16 +219,16 @@ export class ChainWriter {
 
   /** Starts a new base, so that later points do not need the old key. */
   async #changeKey(): Promise<void> {
-    const { runtime, envelope } = this.#options
+    const { clock, envelope } = this.#options
     const next = { ...this.#progress, keyId: envelope.keyId }
     if (next.positions === null) await this.#save(next)
-    else if (envelope.hasKey(this.#progress.keyId)) await this.#save(withNewCopy(next, runtime.wallClockMs()))
+    else if (envelope.hasKey(this.#progress.keyId)) await this.#save(withNewCopy(next, clock.wallClockMs()))
     else await this.#startOver(withGap(next), 'the encryption key was replaced')
   }
 
   async #startTimeline(reason: string): Promise<void> {
-    const { runtime, envelope, newTimeline } = this.#options
-    const next = newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs(), this.#progress)
+    const { clock, envelope, newTimeline } = this.#options
+    const next = newProgress(newTimeline(), envelope.keyId, clock.wallClockMs(), this.#progress)
     await this.#startOver({ ...next, lastGap: withGap(this.#progress).lastGap }, reason)
     this.#lastForeign = 0
     this.#mayHavePredecessors = true
@@ -276,7 +279,7 @@ export class ChainWriter {
   }
 
   async #appendChanges(sample: Sample): Promise<void> {
-    const changes = await this.#readOn(sample.point, this.#options.runtime.wallClockMs() - sample.atMs > lateAfterMs)
+    const changes = await this.#readOn(sample.point, this.#options.clock.wallClockMs() - sample.atMs > lateAfterMs)
     if (changes === undefined) return
     const { pages, isComplete } = changes
     let next = this.#after(changes)
@@ -313,7 +316,7 @@ export class ChainWriter {
   }
 
   #nextSegment(label?: Partial<SegmentInfo>): SegmentInfo {
-    const atMs = Math.floor(this.#options.runtime.wallClockMs())
+    const atMs = Math.floor(this.#options.clock.wallClockMs())
     return { sequence: this.#progress.sequence + 1, atMs, writer: this.#id, kind: 'data', base: 0, ...label }
   }
 

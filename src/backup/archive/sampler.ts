@@ -7,7 +7,9 @@
  * 2. The point before a sample has every write that was acknowledged before that sample's `sinceMs`.
  * 3. The queue is limited. When it is full, the point that is closest to its neighbors gives way.
  */
+
 import type { Runtime } from '../../base/runtime.js'
+import type { StoreClock } from '../../base/store-clock.js'
 import { type Progress, revisionsOfLastPoint } from './progress.js'
 import { idleIntervalMs } from './settings.js'
 import type { StoreSource } from './store-source.js'
@@ -70,17 +72,19 @@ export class Sampler {
   sinceMs: number
   readonly #source: StoreSource
   readonly #runtime: Runtime
+  readonly #clock: StoreClock
   readonly #intervalMs: number
   #reader: number
   #nextSerial = 0
   #requestedSerial = 0
   #lastRevisions: string | undefined
-  /** `offsetMs` is the difference between the wall clock and the monotonic one. */
+  /** `offsetMs` is the difference between the store's time and the monotonic clock. */
   #lastTaken: { readonly serial: number; readonly timeMs: number; readonly offsetMs: number } | undefined
 
-  constructor(source: StoreSource, runtime: Runtime, intervalMs: number, start: SamplerStart) {
+  constructor(source: StoreSource, runtime: Runtime, clock: StoreClock, intervalMs: number, start: SamplerStart) {
     this.#source = source
     this.#runtime = runtime
+    this.#clock = clock
     this.#intervalMs = intervalMs
     this.#reader = this.#newReader()
     this.queue = start.samples.map((sample, at, { length }) => ({ ...sample, serial: at - length }))
@@ -107,7 +111,7 @@ export class Sampler {
   async step(): Promise<number> {
     const [timeMs, last] = [this.#runtime.nowMs(), this.#lastTaken]
     // The time that a clock skips must not count as a time without changes.
-    const wallClockMs = Math.floor(last === undefined ? this.#runtime.wallClockMs() : timeMs + last.offsetMs)
+    const wallClockMs = Math.floor(last === undefined ? this.#clock.wallClockMs() : timeMs + last.offsetMs)
     this.latest = await this.#source.hold(this.#reader, this.positions)
     const isUnchanged = this.latest.join() === this.#lastRevisions
     if (isUnchanged) this.sinceMs = Math.max(this.sinceMs, wallClockMs)
@@ -138,11 +142,11 @@ export class Sampler {
 
   async #take(timeMs: number): Promise<void> {
     const serial = this.#nextSerial++
-    const startedAtMs = Math.floor(this.#runtime.wallClockMs())
+    const startedAtMs = Math.floor(this.#clock.wallClockMs())
     const offsetMs = startedAtMs - this.#runtime.nowMs()
     const point = await this.#source.takePoint()
     const { queue, sinceMs } = this
-    queue.push({ point, serial, sinceMs, startedAtMs, atMs: Math.floor(this.#runtime.wallClockMs()) + 1 })
+    queue.push({ point, serial, sinceMs, startedAtMs, atMs: Math.floor(this.#clock.wallClockMs()) + 1 })
     this.#lastTaken = { serial, timeMs, offsetMs }
     this.#lastRevisions = point.revisions.join()
     this.sinceMs = startedAtMs

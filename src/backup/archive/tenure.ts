@@ -37,7 +37,7 @@ export interface ArchiveRecord {
 export interface TenureOptions
   extends Pick<
     ChainWriterOptions,
-    'runtime' | 'store' | 'envelope' | 'intervalMs' | 'retentionMs' | 'signal' | 'newTimeline' | 'onGap'
+    'runtime' | 'clock' | 'store' | 'envelope' | 'intervalMs' | 'retentionMs' | 'signal' | 'newTimeline' | 'onGap'
   > {
   readonly context: PinContext
   /** Present in a local store. */
@@ -76,7 +76,7 @@ export class Tenure {
     const { signal } = this.#ended
     const source = new StoreSource(options.context, signal)
     const start = startAfter(record.progress, record.waiting, options.opened)
-    const sampler = new Sampler(source, options.runtime, options.intervalMs, start)
+    const sampler = new Sampler(source, options.runtime, options.clock, options.intervalMs, start)
     const save = (progress: Progress) => this.#update({ progress, to: options.store.location })
     const requestPoint = () => this.#requestPoint()
     this.#sampler = sampler

@@ -17,7 +17,7 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import { inBackground } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { linkSignals, signalOf } from '../../base/signals.js'
+import { linkSignals, signalOf, unlessAborted } from '../../base/signals.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
@@ -53,7 +53,9 @@ export async function restoreKeys(
   using limited = signalOf(options, target.kv.context.runtime, 'The keys were not restored')
   using linked = linkSignals([limited.signal, target.kv.context.closing])
   const { signal } = linked
+  const { settling } = target.kv.context.clock
   try {
+    if (settling !== undefined) await unlessAborted(settling, signal)
     return await new RangeRestore(target, options, signal).run(input)
   } catch (error) {
     // An aborted write reports an unknown outcome, which does not matter to a call that can be repeated.
@@ -114,7 +116,7 @@ class RangeRestore {
   }
 
   get #ageMs(): number {
-    const nowMs = this.#target.kv.context.runtime.wallClockMs()
+    const nowMs = this.#target.kv.context.clock.wallClockMs()
     return Math.max(Math.floor(nowMs - (this.#takenAtMs ?? nowMs)), 0)
   }
 
@@ -143,7 +145,7 @@ class RangeRestore {
     }
     const { summary } = await verify(reader, false, select).finally(() => reader.close())
     if (!(this.#options.keepExpired ?? reader.keepExpired)) this.#takenAtMs = summary.takenAtMs
-    if (hasTtls && this.#takenAtMs !== undefined) checkNotInFuture(this.#takenAtMs, kv.context.runtime.wallClockMs())
+    if (hasTtls && this.#takenAtMs !== undefined) checkNotInFuture(this.#takenAtMs, kv.context.clock.wallClockMs())
     if (longestTtlMs > this.#ageMs) return summary
     // Such a call could only delete, and a mistyped range or a wrong time is far more likely than that intent.
     throw new RefusedError(

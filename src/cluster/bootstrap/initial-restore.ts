@@ -16,6 +16,7 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import { messageOf, RefusedError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
+import type { StoreClock } from '../../base/store-clock.js'
 import { pause } from '../../base/waiting.js'
 import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
 import type { MemberContext } from '../member-context.js'
@@ -50,6 +51,7 @@ export function checkBootstrappedFromBackup({ clusterId, restore }: ClusterMap):
 
 export interface InitialRestorerOptions
   extends Pick<MemberContext, 'nodeId' | 'runtime' | 'messenger' | 'router' | 'host' | 'onNotice' | 'onFailure'> {
+  readonly clock: StoreClock
   readonly bootstrap: BootstrapOptions | undefined
   readonly keeper: {
     latest(options: { readonly signal: AbortSignal }): Promise<ClusterMap>

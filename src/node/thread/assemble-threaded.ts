@@ -11,6 +11,7 @@ import { unlessStalled } from '../../base/disk-wait.js'
 import { messageOf, QuorateError } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
 import { CheckState } from '../../cluster/check/check-state.js'
+import { ClusterClock } from '../../cluster/cluster-clock.js'
 import { reportProgress } from '../../engine/migrations/upgrade-progress.js'
 import { loadBinding } from '../../engine/storage/leveldb/binding.js'
 import type { KvClient } from '../../shard/client/kv-client.js'
@@ -89,8 +90,11 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
   }
   onRoutes(report.routes)
   const onRefused = (refusal: Refusal) => emitSafely(() => node.emit('refused', refusal))
+  const messenger = messengerProxy(link, address)
+  const clock = new ClusterClock({ nodeId: id, runtime, messenger, router }, 'member')
   const client: KvClient = createKvClient(options, {
     runtime,
+    clock,
     router,
     isPaused: isBootstrapping,
     channel: channelProxy(thread.link, id, (refusal) => {
@@ -100,7 +104,6 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
     onMapStale: () => link.offer('refreshMap'),
     whyWaiting: () => health.whyWaiting(),
   })
-  const messenger = messengerProxy(link, address)
   let health!: ThreadedHealth
   let releaseProcess = () => {}
   const ownChecks = new CheckState({ runtime, router, client, readLocal: () => undefined, onNotice: () => {} })
@@ -120,6 +123,7 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
         return health
       },
       closers: [
+        () => clock.close(),
         () => closeThread(thread, location, health, client),
         // The copy is closed already. An application that wraps `close` still expects the call.
         () => options.transport.close(),
@@ -131,10 +135,14 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
   link.serve({
     routes: onRoutes,
     released: () => {
+      if (isBootstrapping) clock.start()
       isBootstrapping = false
       client.release()
     },
-    failure: (error, corruptGroup) => node.fail(restoreError(error), corruptGroup),
+    failure: (error, corruptGroup) => {
+      if (corruptGroup === undefined) clock.close()
+      node.fail(restoreError(error), corruptGroup)
+    },
     status: (status) => {
       client.onLeader(status.group, status.leader)
       emitSafely(() => node.emit('status', status))
@@ -144,12 +152,14 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
   thread.onDeath = (error) => {
     health.recordDeath(error, publishTo(options.logger))
     client.close(error)
+    clock.close()
     node.fail(error)
   }
   thread.setOpen(address)
   // A peer may send a request as soon as `openNode` has resolved.
   link.notify('startServing')
   link.query('settle', queryTimeoutMs)
+  if (!isBootstrapping) clock.start()
   releaseProcess = keepAlive(runtime)
   return node
 }

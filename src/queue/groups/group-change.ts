@@ -94,7 +94,7 @@ export class GroupChange {
     [state, limits]: readonly (KeyValue | undefined)[],
     defaults: GroupLimits,
   ) {
-    const { records, runtime } = context
+    const { records } = context
     this.holds = new Holds(records, access, group)
     this.#context = context
     this.#readAhead = readAhead
@@ -102,7 +102,7 @@ export class GroupChange {
     this.#stored = state && records.decode<GroupState>(state)
     this.#limits = limits && records.decode<QueueConfiguration>(limits)
     // Any first number is correct. One from the clock lies behind the tombstones of the group's earlier jobs.
-    const first = (Math.floor(runtime.wallClockMs()) % 4e12) * 1000
+    const first = (Math.floor(records.clock.wallClockMs()) % 4e12) * 1000
     this.#state = { first, next: first, admitted: 0, returned: 0, ...this.#stored }
     this.#end = this.#state.next
   }
@@ -148,8 +148,8 @@ export class GroupChange {
    * Adds a job behind all others. Its record is encoded, so that later changes of the caller's data cannot reach it.
    */
   append(id: string, encoded: PutOperation['value'], due?: Due): void {
-    const { records, runtime } = this.#context
-    const turn = { number: this.#state.next++, sinceMs: Math.floor(runtime.wallClockMs()) }
+    const { records } = this.#context
+    const turn = { number: this.#state.next++, sinceMs: Math.floor(records.clock.wallClockMs()) }
     const record = JSON.parse(Buffer.from(encoded).toString()) as JobRecord
     this.#entrants.push({ id, turn, value: records.json.encode({ ...record, turn }), due })
   }
@@ -250,7 +250,7 @@ export class GroupChange {
     return { jobs: jobs.slice(0, count), isComplete: last === undefined && jobs.length <= count }
   }
 
-  #admit(id: string, value: PutOperation['value'], due = dueNow(this.#context.runtime)): void {
+  #admit(id: string, value: PutOperation['value'], due = dueNow(this.#context.records.clock)): void {
     const { records } = this.#context
     const lane = records.priorityPrefix(records.grouped, due.rank === timed ? timedPriority : 0)
     this.#state.admitted++

@@ -66,7 +66,7 @@ export class GroupSettings {
 
   /** Makes the jobs due that an earlier rate has delayed, in one group or in all. Their claims apply the new rate. */
   async #wakeThrottled(only: string | undefined, options: WaitOptions): Promise<void> {
-    const { records, runtime } = this.#context
+    const { records } = this.#context
     const source = only === undefined ? records.kv : partitionOf(records.kv, idPrefixOf(only))
     await forEach(source.scan({ ...options, ...records.throttledRange, keysOnly: true }), async ({ key, version }) => {
       const job = records.parse(asBuffer(key).toString())!
@@ -75,7 +75,7 @@ export class GroupSettings {
       await this.#writer.run(group, options, async (change) => {
         const entry = await change.access.read(job.key)
         if (entry?.version !== 1) return
-        change.write(moveOf(records, { job, record: records.decode(entry), entry }, dueNow(runtime)))
+        change.write(moveOf(records, { job, record: records.decode(entry), entry }, dueNow(records.clock)))
       })
     })
   }

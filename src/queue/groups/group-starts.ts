@@ -124,7 +124,7 @@ export class GroupStarts {
   }
 
   async #start(change: GroupChange, requests: readonly Request[]): Promise<void> {
-    const { records, runtime } = this.#context
+    const { records } = this.#context
     const { count, waitMs, intervalMs } = await this.#takeStarts(change, requests.length)
     for (const [index, request] of requests.entries()) {
       const { job, record, write } = request
@@ -134,7 +134,8 @@ export class GroupStarts {
         change.write(write.then)
         request.verdict = 'claimed'
       } else if (delayMs <= maxWaitMs || job.maxWaitMs !== undefined) request.verdict = { waitMs: delayMs }
-      else change.write([{ delete: job.key }, ...records.throttle(job.id, record, delayMs, runtime.wallClockMs())])
+      else
+        change.write([{ delete: job.key }, ...records.throttle(job.id, record, delayMs, records.clock.wallClockMs())])
     }
   }
 

@@ -1,14 +1,11 @@
 /**
  * The keys and values in which the schedules of a queue are stored, under `queues/NAME/`:
  *
- *     cron/{ID}              a schedule with its timer, as JSON
- *     cron-due/NEXT/{ID}     an empty marker, by which workers find the timers that are due
- *     cron-clock/CLOCK/{ID}  an empty marker, by which workers find the timers that a clock ahead of theirs has moved
+ *     cron/{ID}           a schedule with its timer, as JSON
+ *     cron-due/NEXT/{ID}  an empty marker, by which workers find the timers that are due
  *
- * Invariants:
- * 1. The keys of a schedule are in one shard, and are written together. A marker is only a hint: the schedule decides.
- * 2. The clock markers sort directly before the due markers, so one scan reads the end of the former and the start of
- *    the latter.
+ * Invariant: the keys of a schedule are in one shard, and are written together. A marker is only a hint: the schedule
+ * decides.
  */
 
 import { CorruptionError } from '../../base/errors.js'
@@ -31,7 +28,6 @@ export interface ScheduleRecord {
 
 export interface Marker {
   readonly key: string
-  readonly kind: 'due' | 'clock'
   readonly timeMs: number
   /** The id of the schedule. */
   readonly id: string
@@ -39,8 +35,11 @@ export interface Marker {
 
 export const missedRules: readonly string[] = ['latest', 'all', 'skip']
 
+const timeAndId = (timeMs: number, id: string) => `${formatDue(Math.max(0, timeMs))}/${formatTag(id)}`
+
 export class ScheduleRecords {
   readonly prefix: string
+  readonly startOfMarkers: string
   /** The first key after all markers. */
   readonly endOfMarkers: string
   readonly #queue: QueueRecords
@@ -48,6 +47,7 @@ export class ScheduleRecords {
   constructor(queue: QueueRecords) {
     this.#queue = queue
     this.prefix = `${queue.prefix}cron/`
+    this.startOfMarkers = `${queue.prefix}cron-due/`
     this.endOfMarkers = `${queue.prefix}cron-due0`
   }
 
@@ -61,21 +61,14 @@ export class ScheduleRecords {
       .slice(this.prefix.length + 1, -1)
   }
 
-  /** Returns the key at which the markers with a time begin. */
-  position(kind: Marker['kind'], timeMs: number): string {
-    return `${this.#queue.prefix}cron-${kind}/${formatDue(Math.max(0, timeMs))}`
-  }
-
-  markersOf(id: string, { nextMs, clockMs }: Timer): string[] {
-    return [this.position('due', nextMs), this.position('clock', clockMs)].map((start) => `${start}/${formatTag(id)}`)
+  markerOf(id: string, { nextMs }: Timer): string {
+    return this.startOfMarkers + timeAndId(nextMs, id)
   }
 
   /** Returns undefined for a key that is not a marker. */
   parseMarker(key: string): Marker | undefined {
-    const match = /^cron-(due|clock)\/(\d{15})\/\{([^{}]+)\}$/.exec(key.slice(this.#queue.prefix.length))
-    return match === null
-      ? undefined
-      : { key, kind: match[1] as Marker['kind'], timeMs: Number(match[2]), id: match[3]! }
+    const match = /^cron-due\/(\d{15})\/\{([^{}]+)\}$/.exec(key.slice(this.#queue.prefix.length))
+    return match === null ? undefined : { key, timeMs: Number(match[1]), id: match[2]! }
   }
 
   describe(id: string): string {
@@ -107,11 +100,15 @@ export class ScheduleRecords {
     )
   }
 
-  /** Replaces a schedule and its markers, or deletes them if `record` is undefined. */
+  /** Replaces a schedule and its marker, or deletes them if `record` is undefined. */
   write(tx: Transaction, id: string, old: ScheduleRecord | undefined, record: ScheduleRecord | undefined): void {
-    for (const key of old === undefined ? [] : this.markersOf(id, old.timer)) tx.delete(key)
+    if (old !== undefined) {
+      tx.delete(this.markerOf(id, old.timer))
+      // Release 0.5.0 stores a second marker, which nothing else would remove.
+      tx.delete(`${this.#queue.prefix}cron-clock/${timeAndId(old.timer.clockMs, id)}`)
+    }
     if (record === undefined) return tx.delete(this.keyOf(id))
     tx.put(this.keyOf(id), this.#queue.json.encode(record), permanent)
-    for (const key of this.markersOf(id, record.timer)) tx.put(key, '', permanent)
+    tx.put(this.markerOf(id, record.timer), '', permanent)
   }
 }

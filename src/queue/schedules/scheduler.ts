@@ -10,9 +10,9 @@
  */
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
-import { InvalidArgumentError, messageOf, OverloadedError, RefusedError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, OverloadedError } from '../../base/errors.js'
 import { backoff } from '../../base/retry.js'
-import { formatDateMs, type Runtime } from '../../base/runtime.js'
+import type { Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
 import { waitAtMost } from '../../base/waiting.js'
 import type { WatchEvent } from '../../kv/kv.js'
@@ -22,7 +22,7 @@ import { nextStart, readPage } from '../pages.js'
 import type { QueueRecords, Retries } from '../records.js'
 import { type CalendarOf, loadCalendars } from './calendar.js'
 import { type Marker, ScheduleRecords } from './schedule-records.js'
-import { delayedAt, maxSkewMs, stepOf, type Timer } from './timer.js'
+import { delayedAt, stepOf, type Timer } from './timer.js'
 
 export interface ScheduledJob {
   readonly data: unknown
@@ -41,18 +41,15 @@ export interface SchedulerOptions {
   readonly onError: (error: unknown) => number
 }
 
-interface Search {
-  readonly partition: Partition
-  readonly readsClocks: boolean
-}
-
 type FoundMarker = Marker & { readonly revision: number }
 
-/** Why a marker is left alone. It ends early if the marker is written again. */
+/** A marker is left alone after a failure. The hold ends early if the marker is written again. */
 interface Hold {
   readonly revision: number
   readonly untilMs: number
-  readonly failure?: { readonly message: string; readonly count: number; readonly firstDelayMs: number }
+  readonly message: string
+  readonly count: number
+  readonly firstDelayMs: number
 }
 
 const never = Number.POSITIVE_INFINITY
@@ -63,28 +60,22 @@ const concurrency = 8
 const maxStepsInTurn = 100
 const maxStallMs = 1000
 const maxRetryDelayMs = 30_000
-/** The wall clock is read this often while there is a timer, and the clock markers at most this often. */
+/** The store's time is read this often while there is a timer, because it may jump. */
 const clockIntervalMs = 4000
-const skewReportIntervalMs = 3_600_000
 
 export class ScheduleRunner {
   readonly #options: SchedulerOptions
   readonly #schedules: ScheduleRecords
   readonly #loop: ControlLoop
-  /** The partitions that are being searched, each with the search that must follow, if any. */
-  readonly #searching = new Map<number, Search | undefined>()
+  /** The partitions that are being searched, each with the one to search next, if a search must follow. */
+  readonly #searching = new Map<number, Partition | undefined>()
   /** The ids of the schedules that are being handled. */
   readonly #busy = new Set<string>()
   /** By the key of the marker. */
   readonly #holds = new Map<string, Hold>()
-  /** The earliest known timer, on the wall clock. All other times of this class are monotonic. */
+  /** The earliest known timer, in the store's time. All other times of this class are monotonic. */
   #dueMs = never
   #searchAtMs = never
-  #readClocksAtMs = never
-  #clocksReadMs = -never
-  #skewReportedMs = -never
-  /** The wall clock minus the monotonic clock, at its highest since the clock markers were read. */
-  #clockOffsetMs = -never
 
   constructor(options: SchedulerOptions) {
     this.#options = options
@@ -97,18 +88,12 @@ export class ScheduleRunner {
   /** Takes any event of the worker's watch. */
   onEvent(key: string, event: WatchEvent): void {
     const marker = event.type === 'put' ? this.#schedules.parseMarker(key) : undefined
-    if (marker?.kind === 'due') this.#expect(marker.timeMs)
-    else if (marker !== undefined && this.#isAhead(marker.timeMs)) this.#readClocksSoon()
+    if (marker !== undefined) this.#expect(marker.timeMs)
   }
 
   /** Searches for timers. Call it at the start, and whenever events may have been missed. */
   refresh(): void {
-    this.#readClocksAtMs = -never
-    this.#loop.wake()
-  }
-
-  #isAhead(clockMs: number): boolean {
-    return clockMs > this.#options.runtime.wallClockMs() + maxSkewMs
+    this.#searchAt(-never)
   }
 
   #expect(dueMs: number): void {
@@ -117,65 +102,57 @@ export class ScheduleRunner {
     this.#loop.wake()
   }
 
-  #searchAt(atMs: number, readsClocks: boolean): void {
-    if (readsClocks) this.#readClocksAtMs = Math.min(this.#readClocksAtMs, atMs)
-    else this.#searchAtMs = Math.min(this.#searchAtMs, atMs)
+  #searchAt(atMs: number): void {
+    this.#searchAtMs = Math.min(this.#searchAtMs, atMs)
     this.#loop.wake()
-  }
-
-  #readClocksSoon(): void {
-    this.#searchAt(this.#clocksReadMs + clockIntervalMs, true)
   }
 
   #reconcile(): void {
     const { records, runtime } = this.#options
-    const [nowMs, wallClockMs] = [runtime.nowMs(), runtime.wallClockMs()]
-    this.#clockOffsetMs = Math.max(this.#clockOffsetMs, wallClockMs - nowMs)
-    // After its clock has gone back, this process may itself be the one that was ahead.
-    const readsClocks = nowMs >= this.#readClocksAtMs || this.#isAhead(nowMs + this.#clockOffsetMs)
-    if (readsClocks)
-      [this.#readClocksAtMs, this.#clocksReadMs, this.#clockOffsetMs] = [never, nowMs, wallClockMs - nowMs]
-    if (readsClocks || nowMs >= this.#searchAtMs || wallClockMs >= this.#dueMs) {
+    const [nowMs, wallClockMs] = [runtime.nowMs(), records.clock.wallClockMs()]
+    if (nowMs >= this.#searchAtMs || wallClockMs >= this.#dueMs) {
       this.#dueMs = this.#searchAtMs = never
       for (const [key, { untilMs }] of this.#holds) if (untilMs + maxRetryDelayMs < nowMs) this.#holds.delete(key)
-      for (const partition of partitionsOf(records.kv)) inBackground(this.#request({ partition, readsClocks }))
+      for (const partition of partitionsOf(records.kv)) inBackground(this.#request(partition))
     }
     const timerDelayMs = this.#dueMs - wallClockMs
     const delayMs = Math.min(
       runtime.isManual || timerDelayMs === never ? timerDelayMs : Math.min(timerDelayMs, clockIntervalMs),
       this.#searchAtMs - nowMs,
-      this.#readClocksAtMs - nowMs,
     )
     if (delayMs < never) this.#loop.wakeWithin(Math.ceil(delayMs))
   }
 
   /** Runs a search now, or after the one that is running in its partition. */
-  async #request(search: Search): Promise<void> {
+  async #request(partition: Partition): Promise<void> {
     const { runtime, signal, onError } = this.#options
-    const { partition, readsClocks } = search
-    if (this.#searching.has(partition.id)) {
-      const waiting = this.#searching.get(partition.id)
-      return void this.#searching.set(partition.id, { partition, readsClocks: readsClocks || !!waiting?.readsClocks })
-    }
-    for (let next: Search | undefined = search; next && !signal.aborted; next = this.#searching.get(partition.id)) {
+    if (this.#searching.has(partition.id)) return void this.#searching.set(partition.id, partition)
+    for (
+      let next: Partition | undefined = partition;
+      next && !signal.aborted;
+      next = this.#searching.get(partition.id)
+    ) {
       this.#searching.set(partition.id, undefined)
       try {
         await this.#search(next)
       } catch (error) {
-        if (!signal.aborted) this.#searchAt(runtime.nowMs() + onError(error), next.readsClocks)
+        if (!signal.aborted) this.#searchAt(runtime.nowMs() + onError(error))
       }
     }
     this.#searching.delete(partition.id)
   }
 
   /** Gives each schedule of a partition that needs it one turn, and stops at the first timer that is not due. */
-  async #search({ partition, readsClocks }: Search): Promise<void> {
-    const { runtime, signal } = this.#options
+  async #search(partition: Partition): Promise<void> {
+    const { records, runtime, signal } = this.#options
     const schedules = this.#schedules
-    const wallClockMs = runtime.wallClockMs()
+    await records.clock.settling
+    const wallClockMs = records.clock.wallClockMs()
     const handled = new Set<string>()
-    const start = readsClocks ? schedules.position('clock', wallClockMs + maxSkewMs) : schedules.position('due', 0)
-    for (let gte: Uint8Array | undefined = Buffer.from(start); gte !== undefined && !signal.aborted;) {
+    for (
+      let gte: Uint8Array | undefined = Buffer.from(schedules.startOfMarkers);
+      gte !== undefined && !signal.aborted;
+    ) {
       const range = { gte, lt: schedules.endOfMarkers, keysOnly: true, signal }
       const { entries, last } = await readPage(partition, range, pageEntries)
       gte = last && nextStart(last)
@@ -183,14 +160,14 @@ export class ScheduleRunner {
       for (const { key, revision } of entries) {
         const marker = schedules.parseMarker(Buffer.from(key).toString())
         if (marker === undefined) continue
-        if (marker.kind === 'due' && marker.timeMs > wallClockMs) {
+        if (marker.timeMs > wallClockMs) {
           this.#expect(marker.timeMs)
           gte = undefined
           break
         }
-        if (handled.has(marker.kind + marker.id)) this.#searchAt(runtime.nowMs(), false)
+        if (handled.has(marker.id)) this.#searchAt(runtime.nowMs())
         else if (!this.#isHeld({ ...marker, revision })) {
-          handled.add(marker.kind + marker.id)
+          handled.add(marker.id)
           markers.push({ ...marker, revision })
         }
       }
@@ -198,10 +175,10 @@ export class ScheduleRunner {
     }
   }
 
-  #isHeld({ key, kind, revision }: FoundMarker): boolean {
+  #isHeld({ key, revision }: FoundMarker): boolean {
     const hold = this.#holds.get(key)
     if (hold?.revision !== revision || hold.untilMs <= this.#options.runtime.nowMs()) return false
-    if (hold.failure !== undefined) this.#searchAt(hold.untilMs, kind === 'clock')
+    this.#searchAt(hold.untilMs)
     return true
   }
 
@@ -219,8 +196,8 @@ export class ScheduleRunner {
 
   async #handle(marker: FoundMarker): Promise<void> {
     const { records, runtime, signal } = this.#options
-    const { key, kind, id, revision } = marker
-    if (this.#busy.has(id)) return this.#searchAt(runtime.nowMs() + maxStallMs, kind === 'clock')
+    const { id } = marker
+    if (this.#busy.has(id)) return this.#searchAt(runtime.nowMs() + maxStallMs)
     this.#busy.add(id)
     try {
       const calendarOf = await loadCalendars()
@@ -233,13 +210,9 @@ export class ScheduleRunner {
           if (error instanceof OverloadedError) await step(true)
           throw error
         })
-        if (timer === undefined || timer.nextMs > runtime.wallClockMs()) break
+        if (timer === undefined || timer.nextMs > records.clock.wallClockMs()) break
       }
-      if (timer === undefined) return
-      this.#expect(timer.nextMs)
-      if (kind !== 'clock' || !this.#isAhead(timer.clockMs)) return
-      this.#holds.set(key, { revision, untilMs: runtime.nowMs() + skewReportIntervalMs })
-      this.#reportSkew(id, timer)
+      if (timer !== undefined) this.#expect(timer.nextMs)
     } catch (error) {
       if (!signal.aborted) this.#postpone(marker, error)
     } finally {
@@ -254,16 +227,16 @@ export class ScheduleRunner {
     { key, id }: Marker,
     isFull: boolean,
   ): Promise<Timer | undefined> {
-    const { runtime, add } = this.#options
+    const { records, add } = this.#options
     const schedules = this.#schedules
     const entry = await tx.get(schedules.keyOf(id))
     const record = entry && schedules.decode(entry)
     // An import, or the replacement of an unreadable schedule, can leave a marker behind.
-    const isCurrent = record !== undefined && schedules.markersOf(id, record.timer).includes(key)
+    const isCurrent = record !== undefined && schedules.markerOf(id, record.timer) === key
     if (!isCurrent && (await tx.get(key)) !== undefined) tx.delete(key)
     if (record === undefined) return undefined
     const { data, group, missed, retries } = record
-    const nowMs = Math.floor(runtime.wallClockMs())
+    const nowMs = Math.floor(records.clock.wallClockMs())
     const step = stepOf(calendarOf, record.timer, missed, nowMs)
     if (step === undefined || (isFull && record.timer.isDelayed)) return record.timer
     const { atMs } = step
@@ -274,7 +247,7 @@ export class ScheduleRunner {
   }
 
   /** Holds a marker after a failure. A failure that repeats is reported once. */
-  #postpone({ key, kind, id, revision }: FoundMarker, cause: unknown): void {
+  #postpone({ key, id, revision }: FoundMarker, cause: unknown): void {
     const { runtime, onError } = this.#options
     const message = messageOf(cause)
     const error =
@@ -282,24 +255,12 @@ export class ScheduleRunner {
         ? new InvalidArgumentError(`${this.#schedules.describe(id)} cannot add its job: ${message}`)
         : cause
     const hold = this.#holds.get(key)
-    const earlier = hold?.revision === revision ? hold.failure : undefined
+    const earlier = hold?.revision === revision ? hold : undefined
     const firstDelayMs = earlier?.message === message ? earlier.firstDelayMs : onError(error)
     const count = earlier?.count ?? 0
     // Whole seconds let the schedules that have failed together share a search.
     const untilMs = Math.ceil((runtime.nowMs() + backoff(count, firstDelayMs, maxRetryDelayMs)) / 1000) * 1000
-    this.#holds.set(key, { revision, untilMs, failure: { message, count: count + 1, firstDelayMs } })
-    this.#searchAt(untilMs, kind === 'clock')
-  }
-
-  #reportSkew(id: string, { clockMs, nextMs }: Timer): void {
-    const { runtime, onError } = this.#options
-    if (runtime.nowMs() < this.#skewReportedMs + skewReportIntervalMs) return
-    this.#skewReportedMs = runtime.nowMs()
-    const [theirs, ours, next] = [clockMs, runtime.wallClockMs(), nextMs].map(formatDateMs)
-    const message =
-      `${this.#schedules.describe(id)} adds no job before ${next}, because a clock that showed ${theirs} has ` +
-      `moved it. This process's clock shows ${ours}. Correct the wrong clock. If that was the other one, call ` +
-      '`unschedule` and then `schedule` for each schedule whose `nextMs` is too late'
-    onError(new RefusedError('WRONG_CLOCK', message))
+    this.#holds.set(key, { revision, untilMs, message, count: count + 1, firstDelayMs })
+    this.#searchAt(untilMs)
   }
 }

@@ -9,8 +9,8 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { string, waitShape } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, takeOptions } from '../../base/options/options.js'
-import type { Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../../kv/kv.js'
+import { untilTimeIsKnown } from '../known-time.js'
 import type { QueueRecords, Retries } from '../records.js'
 import { loadCalendars } from './calendar.js'
 import { scheduleShapes } from './option-shapes.js'
@@ -25,15 +25,13 @@ const maxIdLength = 200
 export class StoredSchedules {
   readonly #records: QueueRecords
   readonly #schedules: ScheduleRecords
-  readonly #runtime: Runtime
   readonly #checkJob: CheckJob
   readonly #retries: Retries | undefined
 
   /** `checkJob` throws InvalidArgumentError if `add` would refuse this data or group. */
-  constructor(records: QueueRecords, runtime: Runtime, checkJob: CheckJob, retries: Retries | undefined) {
+  constructor(records: QueueRecords, checkJob: CheckJob, retries: Retries | undefined) {
     this.#records = records
     this.#schedules = new ScheduleRecords(records)
-    this.#runtime = runtime
     this.#checkJob = checkJob
     this.#retries = retries
   }
@@ -53,9 +51,10 @@ export class StoredSchedules {
     )
     const calendarOf = await loadCalendars()
     const timing = { cron, timezone }
-    const nowMs = () => Math.floor(this.#runtime.wallClockMs())
+    const nowMs = () => Math.floor(this.#records.clock.wallClockMs())
     // This refuses an invalid timing before any request.
     calendarOf(timing)(nowMs())
+    await untilTimeIsKnown(this.#records, options)
     const schedules = this.#schedules
     await this.#records.kv.transaction(
       async (tx) => {
@@ -63,8 +62,8 @@ export class StoredSchedules {
         const old = entry && schedules.tryDecode(entry)
         const record = { ...job, timer: withTiming(calendarOf, old?.timer, timing, nowMs()) }
         const isUnchanged = JSON.stringify(record) === JSON.stringify(old)
-        // A partial import can leave a schedule without its markers.
-        if (isUnchanged && !(await tx.getMany(schedules.markersOf(id, record.timer))).includes(undefined)) return
+        // A partial import can leave a schedule without its marker.
+        if (isUnchanged && (await tx.get(schedules.markerOf(id, record.timer))) !== undefined) return
         schedules.write(tx, id, old, record)
       },
       { signal, timeoutMs },

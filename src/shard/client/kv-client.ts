@@ -11,7 +11,7 @@ import type { Partition, StoreBackend, WriteOutcome } from '../../kv/backend.js'
 import { stepOptions, waitOf } from '../../kv/calls/kv-conveniences.js'
 import { copyScanOptions } from '../../kv/calls/ranges.js'
 import type { CheckedTransaction, CheckedWrite } from '../../kv/calls/store-arguments.js'
-import { createContext, type StoreContext } from '../../kv/context.js'
+import { type ContextOptions, createContext, type StoreContext } from '../../kv/context.js'
 import type {
   KeyLike,
   KeyValue,
@@ -49,7 +49,7 @@ import { ClusterTransactions } from './transactions/cluster-transactions.js'
 import { WatchStream } from './watch.js'
 import { WatchHub } from './watch-hub.js'
 
-export type KvClientOptions = SenderOptions
+export type KvClientOptions = SenderOptions & ContextOptions
 
 export class KvClient implements StoreBackend {
   /** The store on this backend. */

@@ -268,7 +268,8 @@ describe('the schedule of an archive', () => {
     const source = { hold: async () => revisions(), takePoint: async () => ({ revisions: revisions() }) }
     const sampler = new Sampler(
       source as never,
-      { ...systemRuntime, nowMs: () => nowMs, wallClockMs: () => nowMs },
+      { ...systemRuntime, nowMs: () => nowMs },
+      { wallClockMs: () => nowMs },
       intervalMs,
       { samples: [], revisions: undefined, sinceMs: 0 },
     )

@@ -1,4 +1,5 @@
 /** HealthLab is a simulated cluster with the default timers, disks that can hang, and data that takes long to copy. */
+import { SimulatedProcess } from '../../../sim/nodes/world.js'
 import { pause } from '../../../src/base/waiting.js'
 import type { MemberOptions } from '../../../src/index.js'
 import { notReadyReasons } from '../../../src/status/findings.js'
@@ -9,6 +10,8 @@ import { ShardLab } from './shard-lab.js'
 export class HealthLab extends ShardLab {
   constructor(replicas: number) {
     super({ seed })
+    // The simulator's wall clocks are minutes or years apart, which the status would report.
+    this.seams.replace(SimulatedProcess, 'wallClockMs', () => () => 1.7e12 + this.world.nowUs / 1000)
     const { options } = this.environment
     const tuning = {
       compactLogBytes: 20_000,
