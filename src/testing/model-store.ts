@@ -161,7 +161,7 @@ export class ModelStore {
   /** @internal Returns the writes after a revision, or undefined if they are not all retained. */
   writesAfter(revision: number): readonly ModelWrite[] | undefined {
     if (revision > this.#revision || revision < this.oldestPosition) return undefined
-    return this.#writes.filter((write) => write.revision > revision)
+    return this.#writes.slice(this.#writes.findLastIndex((write) => write.revision <= revision) + 1)
   }
 
   /** @internal The lowest revision after which all writes are retained. */
