@@ -14,6 +14,7 @@ import { decodeTimestampExtension, ExtData, encodeDateToTimeSpec, encodeTimeSpec
 import { asBuffer, isBytes, toBytes } from '../bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../errors.js'
 import { ByteBuilder, copyBytes } from './byte-builder.js'
+import { losesDigits } from './json-numbers.js'
 import { jsonText } from './json-text.js'
 import { RawText } from './raw-text.js'
 import { checkWellFormed, isByteArray } from './value-check.js'
@@ -137,8 +138,21 @@ export function readValue(bytes: Buffer, start: number, end: number): unknown {
     if (reader.at !== end) throw new RangeError(`${end - reader.at} bytes follow the value`)
     return value
   } catch (cause) {
+    if (cause instanceof RoundingError) throw cause
     throw new CorruptionError('A stored value is not valid MessagePack', 'CORRUPTION', { cause })
   }
+}
+
+/** The value is valid, but only another program can have written it: this encoder writes such a number as a double. */
+class RoundingError extends RangeError {}
+
+/** Throws unless a number would be written back, and printed, as the same integer. */
+function exactNumber(integer: bigint): number {
+  const number = Number(integer)
+  if (Number.isSafeInteger(number) || (BigInt(number) === integer && !losesDigits(`${integer}`))) return number
+  throw new RoundingError(
+    'it has an integer beyond 2^53, which a number would round, so use a codec that reads 64-bit integers as bigints',
+  )
 }
 
 /**
@@ -187,7 +201,7 @@ class ValueReader {
       case 0xce:
         return this.#uint(2 ** (head - 0xcc))
       case 0xcf:
-        return Number(this.#take(8).readBigUInt64BE())
+        return exactNumber(this.#take(8).readBigUInt64BE())
       case 0xd0:
       case 0xd1:
       case 0xd2: {
@@ -195,7 +209,7 @@ class ValueReader {
         return this.#take(length).readIntBE(0, length)
       }
       case 0xd3:
-        return Number(this.#take(8).readBigInt64BE())
+        return exactNumber(this.#take(8).readBigInt64BE())
       case 0xd4:
       case 0xd5:
       case 0xd6:
