@@ -18,6 +18,7 @@ import type { JobEvent, JobEvents } from './api/events.js'
 import { type CheckedOptions, isGeneratedId } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
 import type { RunnerContext } from './api/runner-context.js'
+import { sourcesOf } from './api/store-input.js'
 import { Coordinator } from './coordinator/coordinator.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
 import { runInline } from './inline.js'
@@ -132,6 +133,8 @@ export class JobDispatcher {
     }
     if (id !== undefined || input.kind === 'ranges' || output.kind === 'view')
       await this.#context.placement?.ready?.(signal)
+    for (const { checkBounds } of [...sourcesOf(input), ...(output.kind === 'view' ? [output] : [])])
+      if (checkBounds) await retry({ ...storeRetry, runtime: this.#context.runtime, signal }, () => checkBounds(signal))
   }
 
   #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {

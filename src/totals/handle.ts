@@ -10,6 +10,7 @@ import { warnOnce } from '../base/warn-once.js'
 import { limitOf } from '../kv/calls/ranges.js'
 import type { KeyValue, WaitOptions } from '../kv/kv.js'
 import { kvShapes } from '../kv/option-shapes.js'
+import { checkBoundTypes, partsOf, type TypedKeys } from '../view/bound-types.js'
 import { describeParts } from '../view/format.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from '../view/key-parts.js'
 import { type Positioned, type PositionScan, readStoredPage } from '../view/paging.js'
@@ -31,6 +32,7 @@ export class TotalsHandle<Group, Added> implements Totals<Group, Added> {
   readonly #declaration: Declaration
   readonly #onClose: () => void
   readonly #closed = sharedController()
+  readonly #foundTypes = new Set<string>()
 
   constructor(declaration: Declaration, onClose: () => void) {
     this.name = declaration.definition.name
@@ -54,7 +56,7 @@ export class TotalsHandle<Group, Added> implements Totals<Group, Added> {
       throw new InvalidArgumentError(`Expected \`group\` to have at least one part, and at most ${maxGroupBytes} bytes`)
     const { record, entry } = await this.#call(options, (read) => this.#declaration.reader.read(encoded, read))
     if (entry !== undefined) return this.#sumsOf(group, new GroupSums(entry.value))
-    this.#checkShape(record, group, (own, stored) => own === stored)
+    this.#checkShape(record, group)
     return undefined
   }
 
@@ -78,12 +80,11 @@ export class TotalsHandle<Group, Added> implements Totals<Group, Added> {
     let lt = range.lt!
     for (let isFirst = true; remaining > 0; isFirst = false) {
       const limit = Math.min(remaining, groupsPerRead)
-      const { record, entries } = await this.#call(options, (read) =>
-        this.#declaration.reader.readRange({ gte, lt, reverse, limit }, read),
-      )
-      if (isFirst)
-        for (const bound of [options.prefix, options.gt, options.gte, options.lt, options.lte])
-          this.#checkShape(record, bound ?? [], (own, stored) => own === '' || `${stored},`.startsWith(`${own},`))
+      const entries = await this.#call(options, async (read) => {
+        const { record, entries } = await this.#declaration.reader.readRange({ gte, lt, reverse, limit }, read)
+        if (isFirst) await this.#checkBounds(options, record, entries[0], read)
+        return entries
+      })
       for (const entry of entries) yield [toLatin1(entry.key), entry]
       if (entries.length < limit) return
       remaining -= limit
@@ -92,10 +93,22 @@ export class TotalsHandle<Group, Added> implements Totals<Group, Added> {
     }
   }
 
-  /** Groups may have parts of several types, so a lookup with a type that none has had is only doubtful. */
-  #checkShape({ shapes }: TotalsRecord, group: unknown, matches: (own: string, stored: string) => boolean): void {
-    const own = shapeOf(Array.isArray(group) ? group : [group])
-    if (shapes.length === 0 || shapes.length === maxShapes || shapes.some((stored) => matches(own, stored))) return
+  #checkBounds(bounds: Bounds, record: TotalsRecord, first: KeyValue | undefined, read: Read): Promise<void> {
+    const { definition, reader } = this.#declaration
+    const keys: TypedKeys = {
+      describe: () => subjectOf(definition),
+      code: 'INVALID_ARGUMENT',
+      found: this.#foundTypes,
+      firstIn: async (range) => decodeParts((await reader.firstGroup(record, range, read)) ?? ''),
+      onDoubt: (problem) => warnOnce('QUORATE_TOTALS', problem),
+    }
+    return checkBoundTypes(keys, bounds, { first: first && decodeParts(toLatin1(first.key)) })
+  }
+
+  /** Groups may have parts of several types and numbers, so a group whose shape none has had is only doubtful. */
+  #checkShape({ shapes }: TotalsRecord, group: unknown): void {
+    const own = shapeOf(partsOf(group))
+    if (shapes.length === 0 || shapes.length === maxShapes || shapes.includes(own)) return
     warnOnce(
       'QUORATE_TOTALS',
       `the groups of the ${subjectOf(this.#declaration.definition)} have the parts [${shapes[0]}], but a read has [${own}]. Parts of different types never match, and only a scan selects groups by their first parts`,

@@ -7,13 +7,14 @@
  * 2. The record of a current read is read after the call began, and after its tracker was created.
  */
 import { inBackground } from '../base/background.js'
-import { fromLatin1 } from '../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { detached } from '../base/detached.js'
 import { RefusedError, UnavailableError } from '../base/errors.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
 import { Waiters } from '../base/waiting.js'
 import type { DecodingWatch, KeyValue, ReadPosition, ScanOptions } from '../kv/kv.js'
+import type { EncodedRange } from '../view/key-parts.js'
 import {
   type Failure,
   failuresOf,
@@ -93,7 +94,7 @@ export class TotalsReader {
   }
 
   /** Reads the groups of a range of encoded parts. Their keys lack the base. */
-  async readRange(range: { gte: string; lt: string } & Pick<ScanOptions, 'reverse' | 'limit'>, read: Read) {
+  async readRange(range: EncodedRange & Pick<ScanOptions, 'reverse' | 'limit'>, read: Read) {
     const { kv, root } = this.#definition
     const { signal } = read
     for (;;) {
@@ -106,6 +107,15 @@ export class TotalsReader {
       if (after.served === record.served && !isStopped(after))
         return { record, entries: entries.map((entry) => ({ ...entry, key: entry.key.subarray(base.length) })) }
     }
+  }
+
+  /** Reads the first group in a range of encoded parts, from the generation that a read has just seen. */
+  async firstGroup({ served }: TotalsRecord, { gte, lt }: EncodedRange, { signal }: Read): Promise<string | undefined> {
+    const { kv, root } = this.#definition
+    const base = totalsBaseOf(root, served!, KeyKind.group)
+    const range = { gte: fromLatin1(base + gte), lt: fromLatin1(base + lt), limit: 1 }
+    const [key] = await Array.fromAsync(kv.keys({ ...range, signal, timeoutMs }))
+    return key && toLatin1(key).slice(base.length)
   }
 
   /** Resolves when a first build has ended, and the process's function agrees with it. */

@@ -14,12 +14,12 @@ import { checkValue } from '../base/values/value-check.js'
 import { bytesToValue, valueToBytes } from '../base/values/value-codec.js'
 import { warnOnce } from '../base/warn-once.js'
 import { copyBytes } from '../kv/calls/copies.js'
-import { limitOf } from '../kv/calls/ranges.js'
 import type { KeyLike, KeyValue, ScanOptions, ValueLike } from '../kv/kv.js'
 import { copyEntry } from '../kv/transactions/prediction.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
 import { type Encoded, SchemaCodec } from './schema-codec.js'
-import type { UnreadableOptions, ValueCodec, ViewEntry, ViewScanOptions } from './types.js'
+import type { UnreadableOptions, ValueCodec, ViewEntry } from './types.js'
+import type { Origin } from './unknown-fields.js'
 import { synchronous } from './user-functions.js'
 
 export type StoreBounds = Pick<ScanOptions, keyof Bounds>
@@ -72,6 +72,7 @@ export class ViewFormat<Value, Key> {
   /** Whether keys are arrays of parts. Otherwise they are strings. */
   readonly hasParts: boolean
   #encodedPrefix: string | undefined
+  #foundTypes: Set<string> | undefined
 
   constructor(prefix: string, values: CodecName | ValueCodec<Value>, hasParts: boolean) {
     checkArgument('prefix', prefix, string)
@@ -85,6 +86,12 @@ export class ViewFormat<Value, Key> {
   get encodedPrefix(): string {
     this.#encodedPrefix ??= toLatin1(copyBytes(this.prefix, 'a prefix'))
     return this.#encodedPrefix
+  }
+
+  /** The types of key parts that the checks of this view's bounds have found. */
+  get foundTypes(): Set<string> {
+    this.#foundTypes ??= new Set()
+    return this.#foundTypes
   }
 
   /** Whether the view comes from `withInput`. */
@@ -165,9 +172,9 @@ export class ViewFormat<Value, Key> {
   }
 
   /** Encodes a value that may have been derived from the stored one. */
-  prepare(value: unknown): Encoded {
+  prepare(value: unknown, origin?: Origin): Encoded {
     try {
-      if (this.values instanceof SchemaCodec) return this.values.prepare(value)
+      if (this.values instanceof SchemaCodec) return this.values.prepare(value, origin)
       const encoded = synchronous<ValueLike>(this.values.encode(value as Value), "the codec's `encode`")
       checkArgument('the result of encode', encoded, bytes)
       // An application's codec may reuse its buffer for the next value of a batch.
@@ -178,32 +185,13 @@ export class ViewFormat<Value, Key> {
     }
   }
 
-  decode(entry: KeyValue): ViewEntry<Value, Key> {
-    return copyEntry(entry, this.relativeKey(entry.key), this.decodeValue(entry.key, entry.value))
+  /** `scope` is the update or attempt that may write the value back, together with its unknown fields. */
+  decode(entry: KeyValue, scope?: object): ViewEntry<Value, Key> {
+    return copyEntry(entry, this.relativeKey(entry.key), this.decodeValue(entry.key, entry.value, scope))
   }
 
-  decodeFound(entry: KeyValue | undefined): ViewEntry<Value, Key> | undefined {
-    return entry && this.decode(entry)
-  }
-
-  /** Scans and decodes. Invalid options are reported by the iteration. A skipped entry does not count for the limit. */
-  async *decodeScan(
-    source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
-    checkedOptions: () => ViewScanOptions<unknown> & UnreadableOptions<never>,
-  ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
-    const { onUnreadable, ...options } = this.withPrefix(checkedOptions())
-    let remaining = limitOf(options)
-    for await (const entry of source.scan(onUnreadable && remaining > 0 ? { ...options, limit: undefined } : options)) {
-      let decoded: ViewEntry<Value, Key>
-      try {
-        decoded = this.decode(entry)
-      } catch (error) {
-        await this.reportUnreadable(error, entry, { onUnreadable })
-        continue
-      }
-      yield decoded
-      if (--remaining === 0) return
-    }
+  decodeFound(entry: KeyValue | undefined, scope?: object): ViewEntry<Value, Key> | undefined {
+    return entry && this.decode(entry, scope)
   }
 
   /** Throws the error, unless the caller wants to skip the entry. A key that is not one of the view always throws. */
@@ -230,8 +218,10 @@ export class ViewFormat<Value, Key> {
     }
   }
 
-  decodeValue(key: Uint8Array, value: Uint8Array): Value {
+  decodeValue(key: Uint8Array, value: Uint8Array, scope?: object): Value {
     try {
+      if (scope !== undefined && this.values instanceof SchemaCodec)
+        return this.values.decodeForUpdate(value, { scope, key })
       return this.values.decode(value)
     } catch (cause) {
       const message = `The value of ${this.describeKey(key)} cannot be decoded by this view`

@@ -35,6 +35,8 @@ export interface Listing extends TextRange {
 
 type Selection<Key> = Pick<PageOptions, 'limit' | 'cursor' | 'reverse'> & UnreadableOptions<Key>
 
+type Decoder<Value, Key> = { decode(entry: KeyValue): ViewEntry<Value, Key> }
+
 interface Cursor {
   readonly isDescending: boolean
   readonly gap: string
@@ -47,7 +49,7 @@ export function readViewPage<Value, Key>(
   source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
   format: ViewFormat<Value, Key>,
   options: Selection<Key> & Bounds,
-  decoder?: Pick<ViewFormat<Value, Key>, 'decode'>,
+  decoder: Decoder<Value, Key>,
 ): Promise<Page<ViewEntry<Value, Key>>> {
   const { cursor: _, onUnreadable: _report, ...scanOptions } = format.withPrefix(options)
   const range = rangeOf(scanOptions)
@@ -69,7 +71,7 @@ export async function readPage<Value, Key>(
   listing: Listing,
   format: ViewFormat<Value, Key>,
   options: Selection<Key>,
-  decoder: Pick<ViewFormat<Value, Key>, 'decode'> = format,
+  decoder: Decoder<Value, Key>,
 ): Promise<Page<ViewEntry<Value, Key>>> {
   const page = await readStoredPage(listing, options)
   const entries: ViewEntry<Value, Key>[] = []
@@ -99,8 +101,7 @@ export async function readStoredPage(
 
   // One more entry shows whether there is another page.
   const found: Positioned[] = []
-  if (lt === null || gte < lt)
-    for await (const hit of listing.scan({ gte, lt, reverse: isDescending, limit: limit + 1 })) found.push(hit)
+  for await (const hit of listing.scan({ gte, lt, reverse: isDescending, limit: limit + 1 })) found.push(hit)
   const entries = found.slice(0, limit).map(([, entry]) => entry)
 
   const hasMore = found.length > limit

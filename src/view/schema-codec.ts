@@ -4,11 +4,22 @@
  * Invariants:
  * 1. Only the schema's output is stored, and only if a read returns it unchanged.
  * 2. A write that is derived from a stored value drops no field of it, and converts none a second time.
+ * 3. The only exception to 1 are the unknown fields that an update passes on. They never change what a read returns.
+ * 4. No message or enumerable property of a refusal contains a value, which may be a secret.
  */
 import { toBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { SchemaIssue, SchemaOptions, StandardSchema, ValueCodec } from './types.js'
+import {
+  findMissing,
+  type KeptFields,
+  type Origin,
+  pathsOf,
+  takeMarkers,
+  withFields,
+  withMarkers,
+} from './unknown-fields.js'
 import { containsCurrentTime, letClockAdvance, synchronous } from './user-functions.js'
 import { findDifference, findStripped, hasPrivateFields, leavesOf, textOfLeaf } from './value-contents.js'
 
@@ -46,17 +57,50 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
     return this.#validate(this.#upgraded(bytes))
   }
 
+  /** Like `decode`, for a value that may be passed on to `prepare` with the same origin. */
+  decodeForUpdate(bytes: Uint8Array, origin: Origin): Value {
+    const stored = this.#upgraded(bytes)
+    return withMarkers(this.#validate(stored), stored, origin)
+  }
+
   encode(input: unknown): Uint8Array {
     return this.prepare(input).bytes
   }
 
-  prepare(input: unknown): Encoded {
+  prepare(marked: unknown, origin?: Origin): Encoded {
     const { convertInput } = this.declaration
+    const { value: input, kept } = takeMarkers(marked, origin)
     // This comes first, because a conversion may modify its argument.
     const given = convertInput && leafTextsOf(input)
     const converted = convertInput ? convertInput(input) : input
-    const bytes = this.#serialize(converted, this.#validate(converted))
-    return { bytes, checkUpdate: (current) => current && this.#checkUpdate(current, bytes, given) }
+    const known = this.#serialize(converted, this.#validate(converted))
+    const bytes = kept.length === 0 ? known : this.#withUnknownFields(known, kept)
+    return { bytes, checkUpdate: (current) => current && this.#checkUpdate(current, bytes, kept, given) }
+  }
+
+  #encode(value: unknown): Buffer {
+    // A codec may reuse its buffer.
+    return Buffer.from(toBytes(synchronous(this.codec.encode(value), "the codec's `encode`")))
+  }
+
+  /** A field that `upgrade` or a conversion reads only seems unknown, and would override what the update has changed. */
+  #withUnknownFields(known: Buffer, kept: readonly KeptFields[]): Buffer {
+    try {
+      const whole = withFields(this.codec.decode(Buffer.from(known)), kept)
+      const bytes = this.#encode(whole)
+      const stored = this.codec.decode(Buffer.from(bytes))
+      const changed =
+        findDifference(whole, stored) ??
+        findMissing(stored, kept) ??
+        findDifference(this.decode(Buffer.from(known)), this.decode(Buffer.from(bytes)))
+      if (changed !== undefined) throw new TypeError(`${changed} would change`)
+      return bytes
+    } catch (error) {
+      throw new InvalidArgumentError(
+        `The update cannot keep the stored fields that the schema strips (${pathsOf(kept).join(', ')}): ${messageOf(error)}. Remove them in \`upgrade\` if they are obsolete`,
+        'INVALID_VALUE',
+      )
+    }
   }
 
   #upgraded(bytes: Uint8Array): unknown {
@@ -65,14 +109,13 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
     return upgrade === undefined ? stored : synchronous(upgrade(stored), '`upgrade`')
   }
 
-  /** Returns the bytes to store. They are a copy, because a codec may reuse its buffer. */
   #serialize(input: unknown, output: Value): Buffer {
     const { schema } = this.declaration
     const isChanged = findDifference(input, output) !== undefined
     const mayReadClock = isChanged && !clockFreeSchemas.has(schema) && containsCurrentTime(output)
     if (mayReadClock) letClockAdvance()
     try {
-      const bytes = Buffer.from(toBytes(synchronous(this.codec.encode(output), "the codec's `encode`")))
+      const bytes = this.#encode(output)
       // A codec may modify the buffer that it decodes.
       const changed = findDifference(output, this.decode(Buffer.from(bytes)))
       if (changed !== undefined) throw new TypeError(`${changed} would change`)
@@ -89,7 +132,12 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
   }
 
   /** `given` has the leaves of the input, if it has been converted. */
-  #checkUpdate(stored: Uint8Array, written: Uint8Array, given: ReadonlyMap<string, string> | undefined): void {
+  #checkUpdate(
+    stored: Uint8Array,
+    written: Uint8Array,
+    kept: readonly KeptFields[],
+    given: ReadonlyMap<string, string> | undefined,
+  ): void {
     let current: Value
     try {
       current = this.decode(Buffer.from(stored))
@@ -98,10 +146,10 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
       return
     }
     // It is decoded again, because a schema may modify its argument.
-    const stripped = findStripped(this.#upgraded(Buffer.from(stored)), current)
+    const stripped = findStripped(this.#upgraded(Buffer.from(stored)), withFields(current, kept))
     if (stripped !== undefined)
       throw new InvalidArgumentError(
-        `The update would drop the stored field ${stripped}, which the schema strips. Keep unknown fields, as \`looseObject\` does, or remove the field in \`upgrade\` if it is obsolete`,
+        `The update would drop the stored field ${stripped}, which the schema strips. Outside of arrays, \`update\` and transactions keep it if you pass on the object that they have read, as in \`{ ...value }\`. Otherwise keep unknown fields, as \`looseObject\` does, or remove the field in \`upgrade\` if it is obsolete`,
         'INVALID_VALUE',
       )
     if (given === undefined) return
@@ -140,13 +188,19 @@ export function validatorOf<Output>(schema: StandardSchema<unknown, Output>): Va
     if (!result.issues) return result.value as Output
     const issues = Array.from(result.issues)
     const shown = issues.slice(0, maxShownIssues).map(describeIssue).join('; ')
-    throw new InvalidArgumentError(`The value does not match the schema: ${shown}`, 'INVALID_VALUE', {
-      cause: { issues },
-    })
+    // The issues quote the value, so a log that prints the error with its cause must not reach them.
+    const cause = Object.defineProperty({}, 'issues', { value: issues })
+    throw new InvalidArgumentError(
+      `The value does not match the schema (${shown}). The error's \`cause.issues\` has the details`,
+      'INVALID_VALUE',
+      { cause },
+    )
   }
 }
 
-function describeIssue({ message, path = [] }: SchemaIssue): string {
+/** An issue's `message` may quote the value. `expected` is not in the standard, but libraries take it from the schema. */
+function describeIssue({ path = [], expected }: SchemaIssue & { readonly expected?: unknown }): string {
   const names = Array.from(path, (segment) => String(typeof segment === 'object' ? segment.key : segment))
-  return names.length === 0 ? message : `${names.join('.')}: ${message}`
+  const problem = typeof expected === 'string' ? `expected ${expected}` : 'invalid'
+  return names.length === 0 ? problem : `${names.join('.')}: ${problem}`
 }

@@ -16,7 +16,7 @@ import type { ViewFormat } from './format.js'
 import { lookupsOf } from './indexes/index-lookup.js'
 import { track } from './indexes/index-maintenance.js'
 import type { IndexSet } from './indexes/index-set.js'
-import { readViewPage } from './paging.js'
+import { RangeReads } from './range-reads.js'
 import type { UpdateCheck } from './schema-codec.js'
 import type {
   Page,
@@ -45,41 +45,42 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   }
 
   async get(key: Key): Promise<ViewEntry<Value, Key> | undefined> {
-    return this.#format.decodeFound(await this.#attempt.get(this.#format.keyOf(key)))
+    return this.#format.decodeFound(await this.#attempt.get(this.#format.keyOf(key)), this.#attempt.updateScope)
   }
 
   async getMany(keys: readonly Key[]): Promise<(ViewEntry<Value, Key> | undefined)[]> {
-    return (await this.#attempt.getMany(this.#format.keysOf(keys))).map((entry) => this.#format.decodeFound(entry))
+    const entries = await this.#attempt.getMany(this.#format.keysOf(keys))
+    return entries.map((entry) => this.#format.decodeFound(entry, this.#attempt.updateScope))
   }
 
   scan(
     options?: TransactionViewScanOptions<Key> & UnreadableOptions<Key>,
   ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
     scanning.add(this.#attempt)
-    return this.#format.decodeScan(this.#attempt, () => checkOptions(kvShapes.transactionValueScan, options))
+    return this.#ranges.scan(() => checkOptions(kvShapes.transactionValueScan, options))
   }
 
-  async *keys(options?: TransactionViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
-    for await (const key of this.#attempt.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
+  keys(options?: TransactionViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
+    return this.#ranges.keys(() => checkOptions(kvShapes.transactionViewScan, options))
   }
 
   async count(options?: TransactionViewScanOptions<Key>): Promise<number> {
-    return this.#attempt.count(this.#scanOptions(options))
+    return this.#ranges.count(checkOptions(kvShapes.transactionViewScan, options))
   }
 
   async page(options?: PageOptions<Key>): Promise<Page<ViewEntry<Value, Key>>> {
     scanning.add(this.#attempt)
-    const decode = (entry: KeyValue) => this.#format.decode(this.#attempt.show(entry))
-    return readViewPage(this.#attempt.hidden, this.#format, checkOptions(kvShapes.transactionPage, options), { decode })
+    return this.#ranges.page(checkOptions(kvShapes.transactionPage, options))
   }
 
-  #scanOptions(options?: TransactionViewScanOptions<Key>): TransactionScanOptions {
-    return this.#format.withPrefix(checkOptions(kvShapes.transactionViewScan, options))
+  get #ranges(): RangeReads<Value, Key> {
+    const attempt = this.#attempt
+    return new RangeReads(attempt, ({ gte, lt }) => attempt.probe({ gte, lt }), this.#format, attempt)
   }
 
   put(key: Key, value: Input, options?: PutExpiryOptions): void {
     const own = this.#keyToWrite(key)
-    const { bytes, checkUpdate } = this.#format.prepare(value)
+    const { bytes, checkUpdate } = this.#format.prepare(value, { scope: this.#attempt, key: own })
     if (checkUpdate !== undefined) this.#checkIfRead(toLatin1(toBytes(own)), checkUpdate)
     this.#attempt.put(own, bytes, options)
   }

@@ -27,7 +27,10 @@ export interface ValueCodec<Value> {
   decode(bytes: Uint8Array): Value
 }
 
-/** A reason why a value does not match a schema. The `cause` of an `INVALID_VALUE` error has them all as `issues`. */
+/**
+ * A reason why a value does not match a schema. The `cause` of an `INVALID_VALUE` error has them all as `issues`. That
+ * property is not enumerable, because an issue may contain the value, which a log should not show.
+ */
 export interface SchemaIssue {
   /** The schema library's description. */
   readonly message: string
@@ -101,6 +104,9 @@ export interface ViewEntry<Value, Key = string> {
  *
  * Keys of several parts, and all keys of an index, are compared by whole parts, and only by as many parts as the bound
  * has: `{ lte: ['ada'] }` includes `['ada', 7]`, and `{ prefix: ['ada'] }` does not include `['adam', 7]`.
+ *
+ * Parts sort by their type first. A call rejects with InvalidArgumentError if no stored key has the type of a bound, and
+ * the range covers keys of another type or compares two forms of a number or a time. `watch` does not check this.
  */
 export interface ViewRange<Key = string> {
   /** Includes only keys that start with this prefix, or with these parts. */
@@ -211,8 +217,8 @@ export interface BuildIndexesOptions extends WaitOptions {
  * `Read` is the type of the options that control a read, which are absent within a transaction.
  *
  * Every call rejects with UnavailableError `INDEX_NOT_READY` if the index has not been built, and with
- * InvalidArgumentError `INDEX_KEY_TYPE` if it compares a date with strings, or a bound with numbers or times of another
- * type. Any other type that the stored keys lack causes a warning.
+ * InvalidArgumentError `INDEX_KEY_TYPE` if it compares a date with strings, or if a bound has the wrong type (see
+ * `ViewRange`). Any other type that the stored keys lack causes a warning.
  */
 export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
   /**

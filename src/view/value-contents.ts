@@ -14,14 +14,14 @@ const isObject = (value: unknown): value is Fields => typeof value === 'object' 
 const typeOf = (value: unknown): string => Object.prototype.toString.call(value).slice(8, -1)
 const classOf = (value: object): unknown => (isPlainObject(value) ? 'Object' : value.constructor?.name)
 
-function isPlainObject(value: unknown): boolean {
+export function isPlainObject(value: unknown): value is Fields {
   if (!isObject(value)) return false
   const prototype = Object.getPrototypeOf(value)
-  return prototype === null || Object.getPrototypeOf(prototype) === null
+  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
 /** Returns an own property, an item of an array or an entry of a map. */
-function fieldOf(value: unknown, name: string): unknown {
+export function fieldOf(value: unknown, name: string): unknown {
   if (!isObject(value)) return undefined
   if (Object.hasOwn(value, name)) return value[name]
   return types.isMap(value) ? value.get(name) : undefined
@@ -62,7 +62,8 @@ export function findDifference(
 /** Returns the path of a field of a stored value that a schema's output lacks, or undefined if it has them all. */
 export function findStripped(stored: unknown, output: unknown, path = 'value'): string | undefined {
   if (stored === output || !(isPlainObject(stored) || Array.isArray(stored))) return undefined
-  for (const [name, field] of Object.entries(stored as Fields)) {
+  for (const name of Object.keys(stored)) {
+    const field = (stored as Fields)[name]
     if (field === undefined) continue
     const kept = fieldOf(output, name)
     // A schema may read null as undefined, which loses nothing.
@@ -109,7 +110,7 @@ export const textOfLeaf = (leaf: unknown): string =>
 export function hasPrivateFields(value: unknown): boolean {
   let isFound = false
   walk(value, (part) => {
-    if (!isObject(part) || isPlainObject(part) || Array.isArray(part) || 'toJSON' in part) return
+    if (!isObject(part) || classOf(part) === 'Object' || Array.isArray(part) || 'toJSON' in part) return
     // Only the source of a class shows its private fields, which a compiler may have moved into a WeakMap.
     for (let type = part.constructor; typeof type === 'function'; type = Object.getPrototypeOf(type))
       isFound ||= /\.#|\.set\(this\b|__private/.test(Function.prototype.toString.call(type))

@@ -31,7 +31,6 @@ import type {
   LifetimeOptions,
   PutOptions,
   ReadOptions,
-  ScanOptions,
   UpdateOptions,
   WaitOptions,
   WatchOptions,
@@ -44,7 +43,6 @@ import { OpenSnapshot } from '../kv/snapshots/open-snapshot.js'
 import type { Transaction, TransactionOptions } from '../kv/transaction.js'
 import { BufferedTransaction } from '../kv/transactions/buffered-transaction.js'
 import { type ViewDeclaration, viewDeclaration } from './declaration.js'
-import { checkCoveredTypes } from './deleted-types.js'
 import { Follower, type FollowSource } from './follow.js'
 import { type CodecName, type StoreBounds, ViewFormat } from './format.js'
 import { buildIndexes } from './indexes/index-build.js'
@@ -54,7 +52,7 @@ import { IndexedWrites, type ViewWrites } from './indexes/indexed-writes.js'
 import { dropIndexes } from './indexes/stored-indexes.js'
 import { openMirror } from './mirror/mirror.js'
 import type { Mirror, MirrorOptions } from './mirror/types.js'
-import { readViewPage } from './paging.js'
+import { checkViewBounds, laterBoundsCheck, type Probe, probeOf, RangeReads, snapshotProbeOf } from './range-reads.js'
 import { SchemaCodec, type UpdateCheck, validatorOf } from './schema-codec.js'
 import { dropTotals, dropTotalsWithin, totalsRootOf } from './stored-totals.js'
 import { AttemptView } from './transaction-view.js'
@@ -126,6 +124,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   readonly #format: ViewFormat<Value, Key>
   readonly #set: IndexSet | undefined
   readonly #writes: ViewWrites
+  readonly #probe: Probe
+  readonly #ranges: RangeReads<Value, Key>
 
   /** @internal */
   constructor(
@@ -134,18 +134,26 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     values: CodecName | ValueCodec<Value> = 'json',
     hasParts = false,
     declared: readonly IndexDeclaration[] = [],
+    probe = probeOf(kv),
   ) {
     this.#kv = kv
     this.#format = new ViewFormat(prefix, values, hasParts)
     this.#set = declared.length === 0 ? undefined : new IndexSet(kv, this.#format, declared)
     this.#writes = this.#set === undefined ? kv : new IndexedWrites(this.#set)
+    this.#probe = probe
+    this.#ranges = new RangeReads(kv, probe, this.#format)
     this.prefix = prefix
     this.indexes = lookupsOf(this.#set) as typeof this.indexes
   }
 
   /** @internal */
   get [viewDeclaration](): ViewDeclaration {
-    return { kv: this.#kv, format: this.#format, indexes: this.#set?.declared ?? [] }
+    return {
+      kv: this.#kv,
+      format: this.#format,
+      indexes: this.#set?.declared ?? [],
+      boundsCheck: (range, use) => laterBoundsCheck(this.#probe, this.#format, range, use),
+    }
   }
 
   /**
@@ -166,9 +174,12 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * `UNREADABLE_VALUE`. It replaces an earlier schema. Declare it before the indexes, so that they get its type.
    *
    * Only the schema's output is stored, and every read runs the schema again. A write is refused if that would change
-   * the value, so put a conversion such as hashing into `withInput`. An update is refused if it would drop a stored field
-   * that the schema strips. An update is a call of `update` or `updateMany`, a `put` with `ifVersion` or `ifRevision`,
-   * which then costs one more read, or a `put` in a transaction that has read the key or scanned a view.
+   * the value, so put a conversion such as hashing into `withInput`.
+   *
+   * An update keeps the stored fields that the schema strips if it passes on the object that it has read, as in
+   * `{ ...value, name }`. It is refused if it would drop one: with a new object, or within an array. An update is a call
+   * of `update` or `updateMany`, or a `put` in a transaction that has read the key or scanned a view. A `put` with
+   * `ifVersion` or `ifRevision` costs one more read, and is refused whenever the stored value has such a field.
    *
    * @example
    * import { z } from 'zod'
@@ -385,8 +396,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   at(snapshot: Snapshot): SnapshotView<Value, Key, Indexes> {
     OpenSnapshot.check(snapshot, this.#kv)
     const { values, hasParts } = this.#format
+    const probe = snapshotProbeOf(snapshot, this.#probe)
     // The reading calls of a view need only those of its store.
-    const view = new View(snapshot as unknown as ExtendedKV, this.prefix, values, hasParts, this.#set?.declared)
+    const view = new View(snapshot as unknown as ExtendedKV, this.prefix, values, hasParts, this.#set?.declared, probe)
     return Object.fromEntries([['indexes', view.indexes], ...readCalls.map((name) => [name, view[name].bind(view)])])
   }
 
@@ -416,9 +428,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     return this.#format.decode(entry)
   }
 
-  #scanOptions(options?: ViewScanOptions<Key>): ScanOptions {
-    const shape = this.#format.hasParts ? kvShapes.partsScan : kvShapes.viewScan
-    return this.#format.withPrefix(checkOptions(shape, options))
+  #scanOptions(options?: ViewScanOptions<Key>): ViewScanOptions<Key> {
+    return checkOptions(this.#format.hasParts ? kvShapes.partsScan : kvShapes.viewScan, options)
   }
 
   /** Like `kv.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
@@ -484,7 +495,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   ): Promise<ViewEntry<Value, Key> | undefined> {
     checkArgument('change', change, callback)
     const changed = async (current: KeyValue | undefined) => {
-      const given = this.#format.decodeFound(current)
+      const given = this.#decodeForUpdate(current)
       return this.#encodeChange(await change(given), current, given)
     }
     return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
@@ -507,7 +518,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     checkArgument('keys', keys, list)
     checkArgument('change', change, callback)
     const changed = async (current: readonly (KeyValue | undefined)[]) => {
-      const given = current.map((entry) => this.#format.decodeFound(entry))
+      const given = current.map((entry) => this.#decodeForUpdate(entry))
       const values = await change([...given])
       checkArgument('the result of change', values, list)
       const size = BatchSize.for(this.#kv, values.length)
@@ -518,6 +529,11 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
   }
 
+  /** The entry is its own scope, because each run of an update's function gets a new one. */
+  #decodeForUpdate(current: KeyValue | undefined): ViewEntry<Value, Key> | undefined {
+    return this.#format.decodeFound(current, current)
+  }
+
   #encodeChange(
     value: Input | null | undefined,
     current: KeyValue | undefined,
@@ -525,17 +541,14 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   ): Uint8Array | null | undefined {
     // An arrow function such as `(entry) => entry.value.count++` returns a number by accident.
     const isNoObject = value !== null && typeof value !== 'object' && typeof given?.value === 'object'
-    if (
-      (value === undefined || isNoObject) &&
-      !isDeepStrictEqual(given?.value, this.#format.decodeFound(current)?.value)
-    )
+    if ((value === undefined || isNoObject) && !isDeepStrictEqual(given?.value, this.#decodeForUpdate(current)?.value))
       throw changedInPlaceError(value)
     if (given !== undefined && value === given)
       throw new InvalidArgumentError(
         'The function of the update returned its entry: return the new value, not the entry',
       )
     if (value == null) return value as null | undefined
-    const { bytes, checkUpdate } = this.#format.prepare(value)
+    const { bytes, checkUpdate } = this.#format.prepare(value, current && { scope: current, key: current.key })
     checkUpdate?.(current?.value)
     return bytes
   }
@@ -586,12 +599,12 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
   scan(options?: ViewScanOptions<Key> & UnreadableOptions<Key>): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
     const shape = this.#format.hasParts ? kvShapes.partsValueScan : kvShapes.valueScan
-    return this.#format.decodeScan(this.#kv, () => checkOptions(shape, options))
+    return this.#ranges.scan(() => checkOptions(shape, options))
   }
 
   /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
-  async *keys(options?: ViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
-    for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
+  keys(options?: ViewScanOptions<Key>): AsyncGenerator<Key, void, void> {
+    return this.#ranges.keys(() => this.#scanOptions(options))
   }
 
   /** Like `kv.values`: iterates over the decoded values. */
@@ -601,7 +614,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
 
   /** Like `kv.count`: counts the keys of the view, or of a range within it. */
   async count(options?: ViewScanOptions<Key>): Promise<number> {
-    return this.#kv.count(this.#scanOptions(options))
+    return this.#ranges.count(this.#scanOptions(options))
   }
 
   /**
@@ -614,14 +627,14 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * console.log(first.entries[0]?.key, second.entries[0]?.key) // ada bob
    */
   async page(options?: PageOptions<Key> & UnreadableOptions<Key> & ReadOptions): Promise<Page<ViewEntry<Value, Key>>> {
-    return readViewPage(this.#kv, this.#format, checkOptions(kvShapes.page, options))
+    return this.#ranges.page(checkOptions(kvShapes.page, options))
   }
 
   /**
    * Deletes the keys of a range within the view, and resolves to the number deleted. It is not atomic.
    *
-   * @throws InvalidArgumentError if the range, one of its bounds or `limit` is undefined; if the range covers keys whose
-   * parts have another type than its bounds; or if there is no range and the view's prefix is empty or ends in a letter or
+   * @throws InvalidArgumentError if the range, one of its bounds or `limit` is undefined; if a bound has the wrong type, or
+   * covers keys whose parts have another type; or if there is no range and the view's prefix is empty or ends in a letter or
    * digit, so that `tenant1` would take the keys of `tenant10`.
    * @example
    * await users.clear({ prefix: 'guest-' })
@@ -639,7 +652,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     )
     if (!Object.keys(kvRange).some((name) => name in options)) format.checkWholeDeletion('clear()')
     const range = format.withPrefix(withCopiedFence(options)) as ClearOptions
-    if (format.hasParts) await checkCoveredTypes(this.#kv, format, options)
+    if (format.hasParts) await checkViewBounds(this.#probe, format, options, { deletes: true })
     return this.#writes.clear(range)
   }
 
@@ -691,12 +704,16 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const options = checkOptions(kvShapes.follow, rawOptions)
     const { bookmarks, cursor, signal, onUnreadable } = options
     const range = this.#followedRange(options)
+    const checkBounds = laterBoundsCheck(this.#probe, this.#format, options, { deletes: false })
     const source: FollowSource<Value, Key> = {
       runtime: this.#kv.context.runtime,
       shutdown: this.#kv.context.work.watching.signal,
       format: this.#format,
       onUnreadable,
-      snapshot: (signal) => this.#kv.snapshot({ ...range, withCursor: true, signal }),
+      snapshot: async (signal) => {
+        if (checkBounds) await checkBounds(signal)
+        return this.#kv.snapshot({ ...range, withCursor: true, signal })
+      },
       watch: (cursor, signal) =>
         decodedWatch(this.#kv.watch({ ...range, cursor, bookmarks, signal }), this.#format, {
           onUnreadable,
@@ -719,7 +736,9 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    */
   async mirror(rawOptions?: MirrorOptions<Key>): Promise<Mirror<Value, Key>> {
     const options = checkOptions(kvShapes.mirror, rawOptions)
-    return openMirror(this.#kv, this.#format, this.#followedRange(options), options)
+    const range = this.#followedRange(options)
+    if (this.#format.hasParts) await checkViewBounds(this.#probe, this.#format, options)
+    return openMirror(this.#kv, this.#format, range, options)
   }
 
   #followedRange(options: ViewRange<Key> & { readonly key?: Key | undefined }): StoreBounds {

@@ -26,7 +26,6 @@ import { contains, type TextRange } from '../../protocol/keys/footprint.js'
 import { isCatalogName, ownPrefix } from '../../protocol/keys/reserved-keys.js'
 import { forEachChunk } from '../../view/chunks.js'
 import { declarationOf } from '../../view/declaration.js'
-import { checkCoveredTypes } from '../../view/deleted-types.js'
 import type { StoreBounds, ViewFormat } from '../../view/format.js'
 import { type Catalog, currentRecords, describeView, emptyCatalog, parseCatalog } from '../../view/indexes/catalog.js'
 import { buildIndexes } from '../../view/indexes/index-build.js'
@@ -34,6 +33,7 @@ import { viewPrefixOf } from '../../view/indexes/index-layout.js'
 import { IndexSet } from '../../view/indexes/index-set.js'
 import { indexedViewsIn, resetIndexes } from '../../view/indexes/stored-indexes.js'
 import type { Bounds } from '../../view/key-parts.js'
+import { checkViewBounds, probeOf } from '../../view/range-reads.js'
 import { BackupReader, type RestoreInput } from '../input.js'
 import { type BackupSummary, checkNotInFuture, verify } from '../restore.js'
 import { writeIndexed, writePlain } from './apply.js'
@@ -89,7 +89,7 @@ class RangeRestore {
     const { kv, format, set, bounds } = this.#target
     try {
       const summary = await this.#read(input)
-      if (format?.hasParts) await checkCoveredTypes(kv, format, { ...this.#options, ...this.#wait })
+      if (format) await checkViewBounds(probeOf(kv), format, { ...this.#options, ...this.#wait }, { deletes: true })
       const views = await indexedViewsIn(kv, bounds, this.#wait)
       for (const view of this.#savedViews) views.getOrInsert(view, emptyCatalog)
       const catalog = (set && views.get(set.format.encodedPrefix)) ?? emptyCatalog

@@ -20,6 +20,9 @@ interface Fault {
   readonly problem: string
 }
 
+/** The key of the marker with which a view's value carries its unknown fields. The marker is not data, and is left out. */
+export const unknownFieldsKey = Symbol.for('quorate.unknownFields')
+
 export const maxDepth = 256
 const maxPathLength = 120
 
@@ -138,7 +141,7 @@ function findInObject(object: object, encoding: Encoding, depth: number): Fault 
     if (found !== undefined) return { ...found, path: `${pathOf(name)}${found.path}` }
   }
   for (const symbol of Object.getOwnPropertySymbols(object))
-    if (Object.prototype.propertyIsEnumerable.call(object, symbol))
+    if (symbol !== unknownFieldsKey && Object.prototype.propertyIsEnumerable.call(object, symbol))
       return { path: `[${String(symbol)}]`, problem: 'has a symbol as its name: use a string' }
   return undefined
 }

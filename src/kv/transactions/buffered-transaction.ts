@@ -287,6 +287,20 @@ export class BufferedTransaction implements Transaction {
     return false
   }
 
+  /** Reads the first key of a range, but leaves it out of the footprint. It may only decide whether a call is refused. */
+  probe(range: TransactionScanOptions): Promise<Uint8Array | undefined> {
+    return this.#read(async () => {
+      const plan = this.#plan({ ...range, limit: 1, keysOnly: true })
+      for await (const [, { key }] of this.#merged(plan, { ...plan, pages: [], isPermanent: false })) return key
+      return undefined
+    })
+  }
+
+  /** The attempt itself, if it can write back the values that it reads. */
+  get updateScope(): object | undefined {
+    return this.#isReadOnly ? undefined : this
+  }
+
   /** Throws ConditionFailedError `FENCED` unless the fence holds in the store, whatever the attempt has written. */
   async checkFence(fence: CommandFence): Promise<void> {
     const { version = 0, revision = 0 } = (await this.stored(this.#nameOf(fence.key))) ?? {}

@@ -140,6 +140,8 @@ export interface KeySource {
   readonly view: ViewSignature | undefined
   /** @internal The store of the caller's view. */
   readonly store?: object
+  /** @internal Rejects if a bound of the caller's range has the wrong type. */
+  readonly checkBounds?: ((signal: AbortSignal) => Promise<void>) | undefined
 }
 
 /** The input of a job. Create it with `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */

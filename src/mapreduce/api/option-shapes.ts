@@ -113,6 +113,7 @@ export const jobParts = {
     allowEmpty: boolean,
     range: record,
     declaration: record,
+    checkBounds: callback,
   }),
   arrayOutput: shape({ kind: string, maxBytes: required(number) }),
   definition: shape({

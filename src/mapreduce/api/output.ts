@@ -80,6 +80,8 @@ export interface ViewOutput extends ToViewOptions {
   readonly range?: Pick<KeySource, 'from' | 'to'> | undefined
   /** @internal Only the process that starts the job has it. */
   readonly declaration?: ViewDeclaration
+  /** @internal Rejects if a bound of the caller's range has the wrong type. */
+  readonly checkBounds?: ((signal: AbortSignal) => Promise<void>) | undefined
 }
 
 /** An output to an array, created by `toArray`. */
@@ -218,7 +220,7 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
     throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
   const { from, to } = sourceOf(declaration.format.withPrefix(bounds))
   if (!overlap({ from, to })) throw new InvalidArgumentError('The range to replace is empty: check its bounds')
-  return { ...output, range: { from, to } }
+  return { ...output, range: { from, to }, checkBounds: declaration.boundsCheck(bounds, { deletes: true }) }
 }
 
 /**

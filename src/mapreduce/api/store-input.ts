@@ -88,6 +88,7 @@ function fromView(view: ViewDeclaration, options: ViewRange<unknown> & InputSnap
   const source = {
     ...sourceOf(view.format.withPrefix(range), view.format.prefix),
     store: view.kv,
+    checkBounds: view.boundsCheck(range, { deletes: false }),
     view: signatureOf(view, 'reads'),
   }
   return { kind: 'ranges', sources: [source], snapshot }

@@ -24,8 +24,8 @@ import { bufferedEntry } from '../../kv/transactions/buffered-writes.js'
 import { type Bounds, rangeOfParts } from '../key-parts.js'
 import { type Positioned, type PositionScan, readPage } from '../paging.js'
 import type { Page, PageOptions, UniqueViewIndex, UnreadableOptions, ViewEntry, ViewScanOptions } from '../types.js'
-import { checkBoundTypes } from './bound-types.js'
 import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './catalog.js'
+import { checkIndexBounds } from './index-bounds.js'
 import { type Chunk, type ChunkSource, readChunks } from './index-chunks.js'
 import { uniquePositionOf } from './index-function.js'
 import { listedName } from './index-layout.js'
@@ -85,7 +85,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     }
     if (found === undefined) await this.#checkTypes({ prefix: indexKey }, options)
     else this.#attempt?.show(found)
-    return format.decodeFound(found)
+    return format.decodeFound(found, this.#attempt?.updateScope)
   }
 
   /** Reads the entry and then its value. That is inconclusive if the index key or the catalog changes in between. */
@@ -130,14 +130,15 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   /** It reads outside the attempt, which would otherwise conflict with the writers of the entries that it sees. */
-  #checkTypes(bounds: Bounds, { signal, timeoutMs, consistency }: ReadOptions): Promise<void> {
+  #checkTypes(bounds: Bounds, { signal, timeoutMs, consistency }: ReadOptions, first?: KeyValue): Promise<void> {
     const set = this.#set
     const catalog = set.cachedCatalog ?? emptyCatalog
-    return checkBoundTypes(set, this.#index, bounds, {
+    return checkIndexBounds(set, this.#index, bounds, {
       catalog,
       base: this.#indexIn(catalog)?.base,
       scan: (range) => set.kv.scan({ ...range, signal, timeoutMs, consistency }),
       own: this.#own,
+      first,
     })
   }
 
@@ -289,7 +290,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
       })) {
         live = await this.#readyIndex(source, chunk.catalog)
         if (!isSameIndex(live, expected)) break
-        if (!hasBegun) await this.#checkTypes(options, options)
+        if (!hasBegun) await this.#checkTypes(options, options, chunk.entries[0])
         hasBegun = isConfirmed = true
         yield [expected, chunk]
       }

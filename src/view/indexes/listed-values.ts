@@ -73,8 +73,9 @@ export class ListedValues {
   decode(entry: KeyValue): Entry {
     const { format } = this.#set
     this.#attempt?.show(entry)
-    if (!this.#index.isMulti) return format.decode(entry)
-    const decodeCopy = () => format.decode(copyEntry(entry, entry.key, Buffer.from(entry.value)))
+    const scope = this.#attempt?.updateScope
+    if (!this.#index.isMulti) return format.decode(entry, scope)
+    const decodeCopy = () => format.decode(copyEntry(entry, entry.key, Buffer.from(entry.value)), scope)
     if (!this.#isWide(toLatin1(entry.key), entry)) return decodeCopy()
     const { key, value } = this.#decoded.getOrInsertComputed(entry.value, decodeCopy)
     return copyEntry(entry, key, value)

@@ -131,11 +131,14 @@ describe('a schema', () => {
     test(`of ${library} refuses every update that would drop a stored field, until an upgrade removes it`, async () => {
       const schema = object({ name: convert(String), items: array(object({ n: convert(Number) })) })
       const view = viewOf(schema)
-      const conditional: typeof updates = [
+      const unrecognized: typeof updates = [
         async (view) => view.put('a', renamed(await view.get('a')), { ifVersion: (await view.get('a'))!.version }),
         async (view) => view.put('a', renamed(await view.get('a')), { ifRevision: (await view.get('a'))!.revision }),
-        (view) => view.transaction(async (within) => within.put('a', renamed((await collect(within.scan()))[0]))),
         (view) => view.update('a', () => ({ name: 'new', items: [{ n: 1 }] })),
+      ]
+      const passingOn: typeof updates = [
+        ...updates,
+        (view) => view.transaction(async (within) => within.put('a', renamed((await collect(within.scan()))[0]))),
         (view) =>
           view.transaction(async (within) => {
             const entry = await within.get('a')
@@ -144,11 +147,11 @@ describe('a schema', () => {
           }),
       ]
       const [known, updated] = ['old', 'new'].map((name) => ({ name, items: [{ n: 1 }] }))
-      for (const [path, value] of [
-        ['value.phone', { ...known, phone: null }],
-        ['value.items[].unit', { ...known, items: [{ n: 1, unit: 'kg' }] }],
+      for (const [path, value, refused] of [
+        ['value.phone', { ...known, phone: null }, unrecognized],
+        ['value.items[].unit', { ...known, items: [{ n: 1, unit: 'kg' }] }, [...passingOn, ...unrecognized]],
       ] as const)
-        for (const update of [...updates, ...conditional]) {
+        for (const update of refused) {
           await kv.view('n/').put('a', value)
           const { code, message } = await failureOf(update(view))
           expect([code, await stored()]).to.deep.equal(['INVALID_VALUE', value])

@@ -1,9 +1,12 @@
 /** Schemas with real libraries, the MessagePack codec, unreadable values, and the kinds of index keys. */
+import { inspect } from 'node:util'
+import { encode } from '@msgpack/msgpack'
 import { type } from 'arktype'
 import { expect } from 'chai'
 import * as v from 'valibot'
 import { z } from 'zod'
-import type { KeyPart, View } from '../../../src/index.js'
+import type { KeyPart, StandardSchema, View } from '../../../src/index.js'
+import { encodeParts } from '../../../src/view/key-parts.js'
 import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, outcomeOf, storedEntries, useStores } from './support.js'
 
@@ -40,6 +43,27 @@ describe('typed views', () => {
         await base().put('a', bad)
         expect(await outcomeOf(view.get('a'))).to.equal('UNREADABLE_VALUE')
       })
+
+    it('name the field of a refusal, and show its value only to code that asks for the issues', async () => {
+      await base().put('a', { login: { pin: 'hunter2' } })
+      const schemas: StandardSchema[] = [
+        z.object({ login: z.object({ pin: z.number({ error: ({ input }) => `${input} is no PIN` }) }) }),
+        v.object({ login: v.object({ pin: v.number() }) }),
+        v.object({ login: v.object({ pin: v.pipe(v.string(), v.email()) }) }),
+        type({ login: { pin: 'number' } }),
+      ]
+      for (const schema of schemas) {
+        const view = base().withSchema(schema)
+        const converting = base().withSchema(z.unknown()).withInput(schema)
+        const writes = [view, converting].map((each) => each.put('b', { login: { pin: 'hunter2' } }))
+        const errors = await Promise.all([...writes, view.get('a')].map(failureOf))
+        for (const error of errors) {
+          expect(error.message).to.match(/\(login\.pin: (expected (a )?number|invalid)\)/)
+          expect(inspect(error, { depth: null }) + JSON.stringify(error.cause)).to.not.include('hunter2')
+        }
+        expect(inspect((errors[0]!.cause as { issues: unknown }).issues)).to.include('hunter2')
+      }
+    })
 
     it('have the types of the input and the output, and are replaced by a later schema', async () => {
       const counts = base()
@@ -133,6 +157,24 @@ describe('typed views', () => {
     expect(await outcomeOf(base('msgpack').get('b'))).to.equal('UNREADABLE_VALUE')
   })
 
+  it("refuse to round another program's 64-bit integer in MessagePack", async () => {
+    const read = async (id: bigint) => {
+      await stores.local.put(`${stores.prefix}a`, encode({ ids: [id] }, { useBigInt64: true }))
+      return (await base('msgpack').get('a'))!.value
+    }
+    for (const sign of [1n, -1n]) {
+      for (const id of [7n, 2n ** 53n, 10n ** 18n])
+        expect(await read(sign * id)).to.deep.equal({ ids: [Number(sign * id)] })
+      // A number holds 2^60, but prints it as the last of these, which it does not hold.
+      for (const id of [2n ** 53n + 1n, 2n ** 63n - 1n, 2n ** 60n, 1_152_921_504_606_847_000n]) {
+        const { code, message } = await failureOf(read(sign * id))
+        expect(`${code} ${message}`).to.match(/^UNREADABLE_VALUE .*beyond 2\^53/)
+      }
+    }
+    await base('msgpack').put('a', 2 ** 60)
+    expect((await base('msgpack').get('a'))!.value).to.equal(2 ** 60)
+  })
+
   it('list a value under several index keys, which may use its key', async () => {
     const { kv, prefix } = stores
     const plain = kv.view<{ guests: string[]; seats?: number[] }>(prefix).withKeyParts<[day: number, id: string]>()
@@ -173,7 +215,9 @@ describe('typed views', () => {
           await view.put('{key|', stored)
           for (const part of parts.filter((each) => each.constructor !== stored.constructor)) {
             const isDateAsText = part instanceof Date && typeof stored === 'string'
-            const isMisordered = isDateAsText || (quantities.includes(part) && quantities.includes(stored))
+            const coversStored = encodeParts(stored) < encodeParts(part)
+            const isMisordered =
+              isDateAsText || coversStored || (quantities.includes(part) && quantities.includes(stored))
             const calls = [index.count({ prefix: [1, part] }), index.page({ lt: [1, part] })]
             expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(
               [isDateAsText, isMisordered].map((isRefused) => (isRefused ? 'INDEX_KEY_TYPE' : 'ok')),

@@ -5,10 +5,10 @@ import { systemRuntime } from '../../../src/base/runtime.js'
 import { type KeyPart, type Page, type PageOptions, type TransactionView, toKv, type View } from '../../../src/index.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { ModelKV, openMemory } from '../../../src/testing/index.js'
-import { encodeParts } from '../../../src/view/key-parts.js'
+import { encodeParts, rangeOfParts } from '../../../src/view/key-parts.js'
 import { fc } from '../../support/fast-check.js'
 import { releaseCommits, releasedBuild } from '../../support/released-build.js'
-import { collect, failureOf, keysOf, useStores } from './support.js'
+import { collect, failureOf, keysOf, outcomeOf, useStores } from './support.js'
 
 describe('views', () => {
   const stores = useStores()
@@ -60,7 +60,7 @@ describe('views', () => {
     }
   })
 
-  it('clear a range exactly if it covers no part of another type than that part of a bound', async () => {
+  it('never clear a range that covers a part of another type than that part of a bound', async () => {
     const part = fc.constantFrom<KeyPart>('a', 'b|', 1, 2, 1n, true, new Date(1), new Date(2), Buffer.from('a'))
     const parts = fc.array(part, { minLength: 1, maxLength: 2 }) as fc.Arbitrary<[KeyPart]>
     const typeOf = (each: unknown) => Object.prototype.toString.call(each)
@@ -71,7 +71,10 @@ describe('views', () => {
         await using store = await openMemory()
         const view = store.kv.view('events/').withKeyParts()
         for (const key of keys) await view.put(key, 1)
-        const [total, covered] = [await view.count(), await collect(view.keys(range))]
+        const { gte, lt } = rangeOfParts(range)
+        const all = await collect(view.keys())
+        const [total, covered] = [all.length, all.filter((key) => gte <= encodeParts(key) && encodeParts(key) < lt)]
+        const isReadable = (await outcomeOf(view.count(range))) === 'ok'
         const isMixed = Object.values(range).some((bound) =>
           covered.some((key) => {
             const at = bound.findIndex((each, index) => !isDeepStrictEqual(each, key[index]))
@@ -79,9 +82,10 @@ describe('views', () => {
           }),
         )
         outcomes.add(isMixed)
-        if (isMixed) expect((await failureOf(view.clear(range))).message).to.include('nothing was deleted')
+        const isRefused = isMixed || !isReadable
+        if (isRefused) expect((await failureOf(view.clear(range))).message).to.include('nothing was deleted')
         else await view.clear(range)
-        expect(await view.count()).to.equal(isMixed ? total : total - covered.length)
+        expect(await view.count()).to.equal(isRefused ? total : total - covered.length)
       }),
       { numRuns: 300 },
     )

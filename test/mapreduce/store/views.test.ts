@@ -38,6 +38,16 @@ describe('jobs over views', () => {
     return Object.fromEntries(output.pairs)
   }
 
+  it('refuse a range to read or to replace whose bound has the wrong type', async () => {
+    const view = store.kv.view(tenant).withKeyParts()
+    await view.put([new Date(1)], 1)
+    const output = toKv(view, { mode: 'replace', lt: [0], allowEmpty: true })
+    for (const run of [() => read(fromKv(view, { lt: [0] })), () => read(fromItems([]), { output })])
+      expect((await failureOf(run())).message).to.include('have a Date as part 1, but `lt` has a number')
+    expect(await view.count()).to.equal(1)
+    expect(await read(fromKv(view, { lt: [new Date(0)] }))).to.deep.equal({})
+  })
+
   for (const engine of ['threads', 'inline'] as const)
     it(`reads ranges of several views with their types (${engine})`, async () => {
       const events = store.kv.view(`${tenant}events/`, 'msgpack').withKeyParts<[Date, bigint]>()
