@@ -83,13 +83,17 @@ const overtaken = new Error('Another write of the key comes first')
 export class IndexedWrites implements ViewWrites {
   readonly #kv: ExtendedKV
   readonly #set: IndexSet
-  /** With a single shard and no limits, it validates only the form of the arguments. */
-  readonly #arguments: StoreArguments
+  #storeArguments: StoreArguments | undefined
 
   constructor(set: IndexSet) {
     this.#kv = set.kv
     this.#set = set
-    this.#arguments = new StoreArguments(set.kv.context, { shards: 1 })
+  }
+
+  /** It assumes a single shard. It is created late, because the views that a job declares have no store. */
+  get #arguments(): StoreArguments {
+    this.#storeArguments ??= new StoreArguments(this.#kv.context, { shards: 1 })
+    return this.#storeArguments
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
