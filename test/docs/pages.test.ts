@@ -120,8 +120,8 @@ describe('the documentation', () => {
   })
 
   it('is listed in the index, page by page', () => {
-    // The index lists the architecture page, whose table lists the other pages for contributors.
-    const listed = ['docs/README.md', 'docs/internals/architecture.md'].flatMap((index) => {
+    // The pages for contributors have an index of their own.
+    const listed = ['docs/README.md', 'docs/internals/README.md'].flatMap((index) => {
       const firstCells = read(index).match(/^\| [^|]*/gm) ?? []
       return linkTargets(firstCells.join('\n')).map((target) => posix.join(posix.dirname(index), target))
     })
