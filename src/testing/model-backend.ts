@@ -172,7 +172,7 @@ export class ModelBackend implements StoreBackend {
       const result = store.increment(key, decodeInteger(value!), write, () => this.#resolveExpiry(lifetime))
       return { ...result, absent: false, body: Buffer.from(`${result.value}`) }
     }
-    const result = store.put(key, value!, write, () => this.#resolveExpiry(lifetime))
+    const result = store.write(key, value!, write, () => this.#resolveExpiry(lifetime))
     const prefix = leases.length > 0 ? rivalsPrefixOf(modelKey(key)) : undefined
     const rivals = prefix === undefined ? undefined : store.page({ prefix, reverse: false }, maxQueueLength + 1).length
     const isReported = rivals !== undefined && rivals <= maxQueueLength

@@ -207,33 +207,26 @@ export class ModelStore {
     return this.#entries.get(modelKey(key))?.lifetime
   }
 
-  /** @internal */
-  write(key: Uint8Array, value: Uint8Array, condition?: ModelCondition, lifetime?: ModelLifetime): WriteResult {
+  /** @internal It calls `lifetime` only if the key gets that expiry. */
+  write(
+    key: Uint8Array,
+    value: Uint8Array,
+    condition?: ModelCondition & { readonly expiryRule?: ExpiryRule | undefined },
+    lifetime?: () => ModelLifetime | undefined,
+  ): WriteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)
     this.#check(key, condition)
     const entry: Entry = {
       value: new Uint8Array(value),
       version: (before?.version ?? 0) + 1,
+      lifetime: lifetimeAfterPut(key, before, condition?.expiryRule, lifetime),
       revision: ++this.#revision,
-      lifetime,
     }
     if (before === undefined) this.#sortedKeys = null
     this.#entries.set(id, entry)
     this.#record({ key: keyBytes(id), value: entry.value.slice(), version: entry.version, revision: entry.revision })
     return { version: entry.version, revision: entry.revision }
-  }
-
-  /** @internal Like `write`, with a rule. It calls `lifetime` only if the key gets that expiry. */
-  put(
-    key: Uint8Array,
-    value: Uint8Array,
-    condition: ModelCondition & { readonly expiryRule?: ExpiryRule | undefined },
-    lifetime: () => ModelLifetime | undefined,
-  ): WriteResult {
-    this.#check(key, condition)
-    const before = this.#entries.get(modelKey(key))
-    return this.write(key, value, {}, lifetimeAfterPut(key, before, condition.expiryRule, lifetime))
   }
 
   /** @internal */
@@ -266,7 +259,7 @@ export class ModelStore {
     const value = BigInt(id) + by
     if (BigInt.asIntN(64, value) !== value) throw outOfRangeError(key, found)
     return {
-      ...this.write(key, Buffer.from(value.toString()), {}, before === undefined ? lifetime?.() : before.lifetime),
+      ...this.write(key, Buffer.from(value.toString()), { expiryRule: 'keep' }, lifetime),
       value,
     }
   }
@@ -383,10 +376,10 @@ function lifetimeAfterPut(
   key: Uint8Array,
   before: Entry | undefined,
   rule: ExpiryRule | undefined,
-  wanted: () => ModelLifetime | undefined,
+  wanted?: () => ModelLifetime | undefined,
 ): ModelLifetime | undefined {
   if (rule === 'refuse' && before?.lifetime !== undefined) throw expiryRequiredError(key)
-  return rule === 'keep' && before !== undefined ? before.lifetime : wanted()
+  return rule === 'keep' && before !== undefined ? before.lifetime : wanted?.()
 }
 
 const absent = { version: 0, revision: 0 }

@@ -10,7 +10,6 @@
 
 import { CorruptionError } from '../../base/errors.js'
 import { printable } from '../../base/printable.js'
-import { permanent } from '../../kv/calls/update-rules.js'
 import type { KeyValue } from '../../kv/kv.js'
 import type { Transaction } from '../../kv/transaction.js'
 import { formatTag } from '../../protocol/keys/sharding.js'
@@ -108,6 +107,7 @@ export class ScheduleRecords {
       tx.delete(`${this.#queue.prefix}cron-clock/${timeAndId(old.timer.clockMs, id)}`)
     }
     if (record === undefined) return tx.delete(this.keyOf(id))
+    const permanent = { ttlMs: Number.POSITIVE_INFINITY }
     tx.put(this.keyOf(id), this.#queue.json.encode(record), permanent)
     tx.put(this.markerOf(id, record.timer), '', permanent)
   }
