@@ -49,7 +49,7 @@ export interface Runtime {
   nowMs(): number
   /**
    * This machine's wall clock, in milliseconds since 1970. It may be wrong and may jump in either direction, so it must
-   * be used only to err on the safe side.
+   * be used only to err on the safe side. The time of day that processes share is `store.now()`.
    */
   wallClockMs(): number
   /** Returns a uniformly distributed number in [0, 1). */

@@ -187,7 +187,10 @@ describe("the store's time", () => {
       queue.schedule('often', { cron: '*/10 * * * * *', data: { name: 'often' } }),
     ])
     data.name = 'changed'
-    await members.start('b', 'a')
+    // Two members serve, but their clocks differ.
+    await members.open('b')
+    await lab.sleep(2500)
+    await members.start('a')
     await lab.call(calls)
     await lab.sleep(11_000)
     expect([...new Set(runs)]).to.have.members(['added', 'batched', 'moved', 'often'])
