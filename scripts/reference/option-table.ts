@@ -35,7 +35,6 @@ export const optionTable = {
   memory: testingShapes.memory,
   statusHandler: handlerShape,
   tracing: tracingShape,
-  increment: kvShapes.increment,
   transaction: kvShapes.change,
   getOrPut: kvShapes.change,
   openOutput: kvShapes.read,

@@ -7,8 +7,15 @@
 import type { ExampleException } from './support/released-manual.js'
 
 const runner = { file: 'src/mapreduce/runner.ts', upgradeStep: '`runner.run` becomes `store.mapReduce`' }
+const protocolVersion = {
+  replace: 'protocol version 5\n',
+  with: 'protocol version 6\n',
+  upgradeStep: '`protocol version 6`',
+}
 
 export const exampleExceptions: readonly ExampleException[] = [
+  { file: 'docs/operations/upgrading.md', ...protocolVersion },
+  { file: 'docs/troubleshooting.md', ...protocolVersion },
   {
     file: 'docs/operations/command-line.md',
     replace: 'locks = { ttlMs: 600_000 }',

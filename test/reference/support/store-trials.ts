@@ -140,11 +140,10 @@ export const storeTrials: Trials = {
     run: (options, f) =>
       f.kv.transaction(async (tx) => (options.readOnly ? tx.get('r1') : tx.put('put', 'value')), options),
   },
-  'tx.put, increment and sum': {
+  'tx.put': { run: (options, f) => f.kv.transaction((tx) => tx.put('put', 'value', options)) },
+  'tx.increment and sum': {
     run: (options, f) =>
-      f.kv.transaction((tx) =>
-        Promise.all([tx.put('put', 'value', options), tx.increment('counter', 1, options), tx.sum('sum', 1, options)]),
-      ),
+      f.kv.transaction((tx) => Promise.all([tx.increment('counter', 1, options), tx.sum('sum', 1, options)])),
   },
   'tx.scan, keys and count': listed('kv.tx.scan'),
   'kv.txn and batch': listed('kv.txn|(kv|view).batch'),
