@@ -21,9 +21,9 @@ import type { ReportNotice } from '../base/notice-fields.js'
 import { checkTimeout, takeOptions } from '../base/options/options.js'
 import { printable } from '../base/printable.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { linkSignals, whenAborted } from '../base/signals.js'
+import { linkSignals, unlessAborted, whenAborted } from '../base/signals.js'
 import type { StoreWork } from '../base/store-work.js'
-import { pause } from '../base/waiting.js'
+import { pause, waitAtMost } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { JobRunner } from '../mapreduce/runner.js'
 import type { Store } from '../view/store.js'
@@ -78,6 +78,8 @@ const pollMs = 10
 const pendingCallsMs = 2000
 /** How long `close` waits for the functions of locks to respond to their signal. */
 const abortGraceMs = 250
+/** How long the workers get after the deadline to return their jobs. */
+const returnJobsMs = 2500
 const maxNamedWork = 20
 
 /** @internal */
@@ -143,7 +145,7 @@ export class Shutdown {
     }
     const hasStartedWorkEnded = trackRunningWork(work)
     let areWorkersClosed = false
-    const closing = closeServerAndWorkers(drain, work, signal).finally(() => {
+    const closing = closeServerAndWorkers(drain, work, runtime, signal).finally(() => {
       areWorkersClosed = true
       work.changes.wakeAll()
     })
@@ -200,10 +202,17 @@ function describeWork({ functions, workers }: StoreWork, drain: ServerDrain | un
 }
 
 /** Resolves to the number of unconfirmed requests. */
-async function closeServerAndWorkers(drain: ServerDrain | undefined, work: StoreWork, signal: AbortSignal) {
+async function closeServerAndWorkers(
+  drain: ServerDrain | undefined,
+  work: StoreWork,
+  runtime: Runtime,
+  signal: AbortSignal,
+) {
   const unconfirmedRequests = drain === undefined ? 0 : await drain.close(signal)
   work.allowsWorkers = false
-  await Promise.all([...work.workers].map((worker) => worker.close({ signal })))
+  const closed = Promise.all([...work.workers].map((worker) => worker.close({ signal })))
+  // A worker limits its own wait for an unreachable store, but by its queue's clock, which may stand still.
+  await unlessAborted(closed, signal).catch(() => waitAtMost(runtime, returnJobsMs, closed))
   return unconfirmedRequests
 }
 

@@ -71,8 +71,8 @@ export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise
 /**
  * One connection to a store in memory, with all calls of `Quorate`. Create one with `openMemory`.
  *
- * Its status is that of a local store with the id `memory`. MapReduce jobs run in real time. The timeout of `shutdown`
- * passes in real time, and also with `advance`. A store that stays open keeps the process alive only while a job runs.
+ * Its status is that of a local store with the id `memory`. MapReduce jobs run in real time. The timeouts of `ready` and
+ * `shutdown` pass in real time, and also with `advance`. A store that stays open keeps the process alive only while a job runs.
  */
 export class MemoryStore extends Facade<LocalStatus> {
   readonly #options: MemoryOptions
@@ -146,6 +146,7 @@ function assembleMemory(
 ): FacadeParts<LocalStatus> {
   const locks = createNodeLocks(kv, lockOptions ?? {})
   const totals = new StoreTotals(kv)
+  const runtime = clock.withRealTime()
   const isConnected = () => kv.cut === 'none'
   let isClosed = false
   const status = (): LocalStatus => {
@@ -163,7 +164,7 @@ function assembleMemory(
   }
   return {
     noun: 'store',
-    runtime: clock,
+    runtime,
     kv,
     locks,
     totals,
@@ -172,7 +173,7 @@ function assembleMemory(
     isReady: isConnected,
     monitor: { kv, operations: kv.backend.metrics, locks: locks.metrics, status: async () => status() },
     // A store in memory has no logger.
-    shutdown: new Shutdown(kv, () => {}, clock.withRealTime()),
+    shutdown: new Shutdown(kv, () => {}, runtime),
     closers: [close],
   }
 }

@@ -61,7 +61,8 @@ export interface ModelKVOptions {
 export class ModelKV extends KvStore {
   /** The data of this client. Pass it as the option `store` of another client, which then shares it. */
   readonly store: ModelStore
-  readonly #backend: ModelBackend
+  /** @internal */
+  declare readonly backend: ModelBackend
 
   constructor(options: ModelKVOptions) {
     checkSurplus('new ModelKV', 1, arguments)
@@ -82,44 +83,38 @@ export class ModelKV extends KvStore {
     })
     super(backend)
     this.store = store
-    this.#backend = backend
     this.context.work.processName = processNameOf('memory', runtime)
   }
 
   /** The network faults. They may be changed at any time, and apply to messages sent afterwards. */
   get faults(): ModelFaults {
-    return this.#backend.network.faults
+    return this.backend.network.faults
   }
 
   set faults(faults: ModelFaults) {
-    this.#backend.network.faults = faults
+    this.backend.network.faults = faults
   }
 
   /** Partitions this client from the store. Messages in flight in a partitioned direction are lost too. */
   get cut(): ModelCut {
-    return this.#backend.network.cut
+    return this.backend.network.cut
   }
 
   set cut(cut: ModelCut) {
-    this.#backend.network.cut = cut
+    this.backend.network.cut = cut
   }
 
   /** The number of requests that this client has sent, including retries. */
   get requestsSent(): number {
-    return this.#backend.network.requestsSent
+    return this.backend.network.requestsSent
   }
 
   set requestsSent(count: number) {
-    this.#backend.network.requestsSent = count
-  }
-
-  /** @internal */
-  override get backend(): ModelBackend {
-    return this.#backend
+    this.backend.network.requestsSent = count
   }
 
   /** @internal Rejects pending and future calls with ClosedError, or with OutcomeUnknownError for writes in flight. */
   close(): void {
-    this.#backend.close()
+    this.backend.close()
   }
 }

@@ -74,7 +74,7 @@ export async function checkBoundTypes(keys: TypedKeys, bounds: Bounds, { first, 
         `the keys of the ${keys.describe()} have a ${typeOfPart(stored).name} as part ${at + 1}, but ${subject} has a ${type.name} there`
       const refusal = (stored: unknown) =>
         new InvalidArgumentError(
-          `The range has the wrong type${deletes ? ', so nothing was deleted' : ''}: ${problem(`\`${name}\``, stored)}. They would not be compared by value, so convert the bound or, for keys of mixed types, give both ends of the range one type`,
+          `The range has the wrong type${deletes ? ', so nothing was deleted' : ''}: ${problem(`\`${name}\``, stored)}. They would not be compared by value, so convert the bound${isQuantity(part) && isQuantity(stored) ? '' : ' or, for keys of mixed types, give both ends of the range one type'}`,
           keys.code,
         )
       const findCovered = async () => (await firstCoveredOfOtherType(keys, bounds, leading, type))?.[at]

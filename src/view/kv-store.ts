@@ -56,6 +56,10 @@ import type { ClearOptions, Store } from './store.js'
 import { type ValueCodec, View } from './view.js'
 
 export class KvStore implements Store {
+  /** @internal */
+  declare readonly context: StoreContext
+  /** @internal */
+  declare readonly backend: StoreBackend
   readonly #backend: StoreBackend
   readonly #arguments: StoreArguments
   readonly #conveniences: StoreCallOptions
@@ -63,6 +67,8 @@ export class KvStore implements Store {
   /** @internal */
   constructor(backend: StoreBackend) {
     this.#backend = backend
+    // They are not enumerable, so that neither a logger nor a copy of this object gets the store's insides.
+    Object.defineProperties(this, { context: { value: backend.context }, backend: { value: backend } })
     this.#arguments = new StoreArguments(backend.context, backend)
     this.#conveniences = {
       kv: this,
@@ -70,16 +76,6 @@ export class KvStore implements Store {
       updates: new UpdateOrder(backend, { sharesCommits: true }),
       touches: new UpdateOrder(backend, { sharesCommits: false }),
     }
-  }
-
-  /** @internal These are getters, so that a logger or a copy of this object does not get the store's insides. */
-  get context(): StoreContext {
-    return this.#backend.context
-  }
-
-  /** @internal */
-  get backend(): StoreBackend {
-    return this.#backend
   }
 
   async get(key: KeyLike, rawOptions?: ReadOptions): Promise<KeyValue | undefined> {

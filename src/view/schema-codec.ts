@@ -198,9 +198,13 @@ export function validatorOf<Output>(schema: StandardSchema<unknown, Output>): Va
   }
 }
 
-/** An issue's `message` may quote the value. `expected` is not in the standard, but libraries take it from the schema. */
-function describeIssue({ path = [], expected }: SchemaIssue & { readonly expected?: unknown }): string {
+/** Members that are not in the standard. Libraries take them from the schema, except for the names in `keys`. */
+type IssueDetails = { readonly [Name in 'expected' | 'code' | 'keys']?: unknown }
+
+/** An issue's `message` may quote the value, so it is not used. */
+function describeIssue({ path = [], expected, code, keys }: SchemaIssue & IssueDetails): string {
   const names = Array.from(path, (segment) => String(typeof segment === 'object' ? segment.key : segment))
-  const problem = typeof expected === 'string' ? `expected ${expected}` : 'invalid'
+  const rule = `${typeof code === 'string' ? code : 'invalid'}${Array.isArray(keys) ? ` ${keys.join(', ')}` : ''}`
+  const problem = typeof expected === 'string' ? `expected ${expected}` : rule
   return names.length === 0 ? problem : `${names.join('.')}: ${problem}`
 }

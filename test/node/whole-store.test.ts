@@ -10,8 +10,8 @@ const bundled = (path: string) => import(new URL(`../../bundle/${path}/index.js`
 
 function observed(kv: Store, calls: PropertyKey[] = []): Store {
   return new Proxy(kv, {
-    get(target, name) {
-      const member = Reflect.get(target, name)
+    get(target, name, receiver) {
+      const member = Reflect.get(target, name, receiver)
       if (typeof member !== 'function') return member
       return (...args: unknown[]) => {
         calls.push(name)
@@ -84,7 +84,9 @@ describe('a feature on a store', () => {
         () => new QuorateLevel(kv, { crossShardBatch: 'atomic' }),
         () => recordHistory(kv, new History(), 'client'),
       ])
-        expect(create).to.throw('such as `store.kv`, and not a copy').with.property('code', 'INVALID_ARGUMENT')
+        expect(create)
+          .to.throw('such as `store.kv`, or a proxy that forwards')
+          .with.property('code', 'INVALID_ARGUMENT')
     })
 
   it('refuses a recorded history if it needs transactions', async () => {

@@ -27,8 +27,20 @@ describe('the lifecycle of a store in memory', () => {
     const store = await openMemory()
     await store.locks.acquire('report')
     store.disconnect()
-    expect(`${await failureOf(store.ready({ timeoutMs: 0 }))}`).to.include('the connection is cut off')
+    expect(`${await failureOf(store.ready({ timeoutMs: 1 }))}`).to.include('the connection is cut off')
     expect(await store.shutdown()).to.deep.equal({ finished: true })
+  })
+
+  it('ends a shutdown in real time although it cannot return its running job', async () => {
+    const store = await openMemory()
+    const queue = new Queue(store.kv, 'mails')
+    await queue.add(1, { id: 'first' })
+    await new Promise((started) => queue.work(() => new Promise(started), { onError() {} }))
+    store.disconnect()
+    expect(await store.shutdown({ timeoutMs: 1 })).to.deep.equal({
+      finished: false,
+      waitingFor: ['job "first" of queue "mails"'],
+    })
   })
 
   it('serves the status handler', async () => {

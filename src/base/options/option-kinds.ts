@@ -117,7 +117,7 @@ export const store: Kind = {
 }
 /** For a feature that needs more than the public calls. A wrapper that lists methods would lose the rest in silence. */
 export const wholeStore: Kind = {
-  expected: `the \`kv\` of a store of quorate ${release}, such as \`store.kv\`, and not a copy or a wrapper of it`,
+  expected: `the \`kv\` of a store of quorate ${release}, such as \`store.kv\`, or a proxy that forwards every property and binds the methods to it`,
   accepts: (value) => store.accepts(value) && releaseOf(value) === release,
 }
 /** A recorded history has a store's context, but only the calls of `KV`. */
@@ -126,11 +126,13 @@ export const fullStore: Kind = {
   accepts: (value) => wholeStore.accepts(value) && hasMethods(value, 'view', 'transaction'),
 }
 
-function releaseOf(kv: unknown): unknown {
+function releaseOf(value: unknown): string | undefined {
+  const kv = value as { readonly context?: { readonly release: string }; whyWaiting?(): unknown }
   try {
-    return (kv as { readonly context?: { readonly release: string } }).context?.release
+    // Every method throws if a proxy passes itself as `this`. This one has no effect.
+    kv.whyWaiting?.()
+    return kv.context?.release
   } catch {
-    // A proxy that passes itself as `this` cannot use any member of the store.
     return undefined
   }
 }

@@ -65,6 +65,12 @@ describe('typed views', () => {
       }
     })
 
+    it('name an unknown field of a strict object, and the rule that a value breaks', async () => {
+      const view = base().withSchema(z.strictObject({ name: z.string().min(2) }))
+      const { message } = await failureOf(view.put('a', { name: 'x', pin: 'hunter2' } as { name: string }))
+      expect(message).to.include('(name: too_small; unrecognized_keys pin)')
+    })
+
     it('have the types of the input and the output, and are replaced by a later schema', async () => {
       const counts = base()
         .withSchema(z.string())
