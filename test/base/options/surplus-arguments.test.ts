@@ -22,7 +22,8 @@ const exemptions = {
     /^(Runtime|Logger|Transport|ValueCodec|StatusSource|\w+Options|TransportFixture|Job|(Streaming)?JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new Node$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
   'it is an error': /^new \w+Error$/,
   "it is EventEmitter's": /^(Locks|Quorate)\.(on|once|off)$/,
-  'it only reads a clock or a random number': /^(Quorate|Node|LocalStore|MemoryStore)\.now$|^SeededRandom\.(uint32|next)$/,
+  'it only reads a clock or a random number':
+    /^(Quorate|Node|LocalStore|MemoryStore)\.now$|^SeededRandom\.(uint32|next)$/,
   'it is an adapter, which another package calls': /^(KeyvStore|QuorateLevel|RunCoordinator)\./,
   'it has a rest parameter': /^MemoryNetwork\.partition$/,
 }
