@@ -208,6 +208,7 @@ describe('heartbeats that have slept', () => {
       // All periods divide the first duration.
       for (const idleMs of [60_000, 64_321]) {
         const expected = await historyOf(incident, idleMs, true)
+        expect(expected.join().includes('the lock is lost')).to.equal(what !== 'a short outage')
         expect(await historyOf(incident, idleMs, false)).to.deep.equal(expected)
       }
     })
