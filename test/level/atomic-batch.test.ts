@@ -50,6 +50,6 @@ describe('an atomic batch of quorate/level over several shards', () => {
 
   it('is refused by the constructor if the store has no transactions', () => {
     const kv = { get() {}, put() {}, scan() {} } as unknown as KV
-    expect(() => new QuorateLevel(kv, options)).to.throw(InvalidArgumentError, '`transaction`')
+    expect(() => new QuorateLevel(kv, options)).to.throw(InvalidArgumentError, 'such as `store.kv`')
   })
 })
