@@ -24,7 +24,7 @@ import {
   UnavailableError,
 } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { wholeStore } from '../base/options/option-kinds.js'
+import { isOfKind, wholeStore } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSurplus } from '../base/options/options.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -211,8 +211,9 @@ checkedMethods(History.prototype)
  * - When a lease is revoked or lost, each of its keys gets a delete with an unknown outcome. The expiry of a TTL is not
  *   recorded, and neither is that of a lease whose process is paused, so the checker reports such a key as lost.
  * - A write with `keepExpiry` is refused, because the lease that it keeps is not known.
+ * - `update` and `getOrPut` are recorded step by step, which needs the `kv` of a store or a proxy of one. Otherwise they
+ *   reject with InvalidArgumentError.
  *
- * @throws InvalidArgumentError if `kv` is not the `kv` of a store or a proxy of one.
  * @example
  * const history = new History()
  * const client = recordHistory(kv, history, 'client-1')
@@ -221,7 +222,6 @@ checkedMethods(History.prototype)
  */
 export function recordHistory(kv: KV, history: History, client: string): KV {
   checkSurplus('recordHistory', 3, arguments)
-  checkArgument('kv', kv, wholeStore)
   const recordRead = (operation: Operation, entry: KeyValue | undefined) => {
     operation.ret = history.now()
     operation.result = 'ok'
@@ -305,7 +305,8 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     }
   }
   const recorded: KV = {
-    context: kv.context,
+    // Locks accept the result only if they would accept `kv`.
+    context: (isOfKind(kv, wholeStore) ? kv.context : undefined)!,
     async get(key: KeyLike, options?: ReadOptions) {
       if (options?.consistency === 'stale') return kv.get(key, options)
       const operation = history.begin({ client, op: 'get', key })
@@ -466,14 +467,13 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         throw error
       }
     },
-    getOrPut: (key, value, options) => getOrPut(conveniences, key, value, options),
-    update: (key, change, options) => update(conveniences, key, change, options),
+    getOrPut: async (key, value, options) => getOrPut(conveniences(), key, value, options),
+    update: async (key, change, options) => update(conveniences(), key, change, options),
     count: (options) => kv.count(options),
   }
-  const conveniences: ConvenienceOptions = {
-    kv: recorded,
-    arguments: new StoreArguments(kv.context, { shards: 1 }),
-    updates: { repeat: repeatAtOnce },
+  const conveniences = (): ConvenienceOptions => {
+    checkArgument('kv', kv, wholeStore)
+    return { kv: recorded, arguments: new StoreArguments(kv.context, { shards: 1 }), updates: { repeat: repeatAtOnce } }
   }
   checkedMethods(recorded)
   return recorded

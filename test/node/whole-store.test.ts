@@ -5,6 +5,7 @@ import { createLocks, type Store } from '../../src/index.js'
 import { QuorateLevel } from '../../src/level/index.js'
 import { Queue } from '../../src/queue/index.js'
 import { History, openMemory, recordHistory } from '../../src/testing/index.js'
+import { failureOf } from '../support/conditions.js'
 
 const bundled = (path: string) => import(new URL(`../../bundle/${path}/index.js`, import.meta.url).href)
 
@@ -82,11 +83,13 @@ describe('a feature on a store', () => {
         () => new Queue(kv, 'mails'),
         () => createLocks(kv),
         () => new QuorateLevel(kv, { crossShardBatch: 'atomic' }),
-        () => recordHistory(kv, new History(), 'client'),
       ])
         expect(create)
           .to.throw('such as `store.kv`, or a proxy that forwards')
           .with.property('code', 'INVALID_ARGUMENT')
+      const recorded = recordHistory(kv, new History(), 'client')
+      expect(`${await failureOf(recorded.update('a', () => ''))}`).to.include('such as `store.kv`')
+      expect(() => createLocks(recorded)).to.throw('such as `store.kv`')
     })
 
   it('refuses a recorded history if it needs transactions', async () => {
