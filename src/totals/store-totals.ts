@@ -81,7 +81,7 @@ export class StoreTotals {
   #check(view: unknown, name: string, totalsOf: unknown): Omit<Definition, 'id'> {
     const kv = this.#kv
     const declaration = declarationOf(view)
-    if (declaration?.kv !== kv)
+    if (declaration?.kv.context !== kv.context)
       throw new InvalidArgumentError(
         `Expected \`view\` to be a view of this store, as \`store.kv.view()\` returns it, got ${declaration ? 'one of another store' : describe(view)}`,
       )

@@ -6,6 +6,7 @@
  * Invariants:
  * 1. Arguments that exceed a limit or have the wrong type are rejected before anything is sent.
  * 2. Keys and values are copied, so the caller may reuse its buffers immediately.
+ * 3. It has no `#private` members, so its methods also work if `this` is an application's proxy.
  */
 
 import { asBuffer } from '../base/bytes.js'
@@ -60,85 +61,77 @@ export class KvStore implements Store {
   declare readonly context: StoreContext
   /** @internal */
   declare readonly backend: StoreBackend
-  readonly #backend: StoreBackend
-  readonly #arguments: StoreArguments
-  readonly #conveniences: StoreCallOptions
+  /** @internal */
+  declare readonly calls: StoreCallOptions
 
   /** @internal */
   constructor(backend: StoreBackend) {
-    this.#backend = backend
-    // They are not enumerable, so that neither a logger nor a copy of this object gets the store's insides.
-    Object.defineProperties(this, { context: { value: backend.context }, backend: { value: backend } })
-    this.#arguments = new StoreArguments(backend.context, backend)
-    this.#conveniences = {
+    const calls: StoreCallOptions = {
       kv: this,
-      arguments: this.#arguments,
+      arguments: new StoreArguments(backend.context, backend),
       updates: new UpdateOrder(backend, { sharesCommits: true }),
       touches: new UpdateOrder(backend, { sharesCommits: false }),
     }
+    // They are not enumerable, so that neither a logger nor a copy of this object gets the store's insides.
+    Object.defineProperties(this, {
+      context: { value: backend.context },
+      backend: { value: backend },
+      calls: { value: calls },
+    })
   }
 
   async get(key: KeyLike, rawOptions?: ReadOptions): Promise<KeyValue | undefined> {
     const options = checkOptions(kvShapes.read, rawOptions)
-    const bytes = this.#arguments.key(key)
-    return toKeyValue(bytes, await this.#backend.read(bytes, options))
+    const bytes = this.calls.arguments.key(key)
+    return toKeyValue(bytes, await this.backend.read(bytes, options))
   }
 
   async getMany(keys: readonly KeyLike[], rawOptions?: ReadOptions): Promise<(KeyValue | undefined)[]> {
     const options = checkOptions(kvShapes.read, rawOptions)
-    const checked = this.#arguments.keys(keys)
+    const checked = this.calls.arguments.keys(keys)
     const isSeparate = options.consistency === 'stale' || checked.length <= 1
-    return isSeparate ? this.#backend.readEach(checked, options) : this.#backend.readTogether(checked, options)
+    return isSeparate ? this.backend.readEach(checked, options) : this.backend.readTogether(checked, options)
   }
 
   async ttlMs(key: KeyLike, rawOptions?: ReadOptions): Promise<number | undefined> {
     const options = checkOptions(kvShapes.read, rawOptions)
-    return this.#backend.ttlMs(this.#arguments.key(key), options)
+    return this.backend.ttlMs(this.calls.arguments.key(key), options)
   }
 
   scan(options?: ScanOptions): AsyncIterable<KeyValue> {
-    return this.#entries(options)
+    return entriesOf(this.backend, options)
   }
 
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
-    return keysOf(this.#entries(options, true))
+    return keysOf(entriesOf(this.backend, options, true))
   }
 
   values(options?: ScanOptions): AsyncIterable<Uint8Array> {
-    return valuesOf(this.#entries(options))
-  }
-
-  /** Invalid options are reported by the iteration, not by this call. */
-  #entries(options: ScanOptions | undefined, keysOnly?: true): AsyncIterable<KeyValue> {
-    try {
-      return this.#backend.scan(copyScanOptions(checkOptions(kvShapes.scan, options), keysOnly))
-    } catch (error) {
-      return throwOnIteration(error)
-    }
+    return valuesOf(entriesOf(this.backend, options))
   }
 
   async count(options?: ScanOptions): Promise<number> {
-    return this.#backend.count(checkOptions(kvShapes.scan, options))
+    return this.backend.count(checkOptions(kvShapes.scan, options))
   }
 
   watch(rawOptions?: WatchOptions): Watch {
     const options = checkOptions(kvShapes.watch, rawOptions)
-    return this.#backend.watch(this.#arguments.watchRange(options), options)
+    return this.backend.watch(this.calls.arguments.watchRange(options), options)
   }
 
   snapshot(options?: SnapshotOptions): Promise<Snapshot> {
-    return openSnapshot(this.#backend, options)
+    return openSnapshot(this.backend, options)
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions?: PutOptions): Promise<WriteResult> {
     const options = checkOptions(kvShapes.put, rawOptions)
-    const { version, revision, body } = await this.#backend.write(this.#arguments.put(key, value, options), options)
+    const { version, revision, body } = await this.backend.write(this.calls.arguments.put(key, value, options), options)
     return body === undefined ? { version, revision } : withQueueLength({ version, revision }, body[0]!)
   }
 
   async delete(key: KeyLike, rawOptions?: WriteOptions): Promise<DeleteResult> {
     const options = checkOptions(kvShapes.write, rawOptions)
-    const { revision, absent } = await this.#backend.write(this.#arguments.delete(key, options), options)
+    const { revision, absent } = await this.backend.write(this.calls.arguments.delete(key, options), options)
     return { deleted: !absent, revision }
   }
 
@@ -148,13 +141,16 @@ export class KvStore implements Store {
     rawOptions?: WriteOptions & LifetimeOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
     const options = checkOptions(kvShapes.increment, rawOptions)
-    const { version, revision, body } = await this.#backend.write(this.#arguments.increment(key, by, options), options)
+    const { version, revision, body } = await this.backend.write(
+      this.calls.arguments.increment(key, by, options),
+      options,
+    )
     return { version, revision, value: BigInt(asBuffer(body!).toString('latin1')) }
   }
 
   async txn(request: TxnRequest, rawOptions?: FenceOptions & LifetimeOptions): Promise<TxnResult> {
     const options = checkOptions(kvShapes.change, rawOptions)
-    return await this.#backend.transact(this.#arguments.txn(request, options), options)
+    return await this.backend.transact(this.calls.arguments.txn(request, options), options)
   }
 
   async batch(
@@ -162,12 +158,12 @@ export class KvStore implements Store {
     rawOptions?: FenceOptions & LifetimeOptions,
   ): Promise<BatchResult> {
     const options = checkOptions(kvShapes.change, rawOptions)
-    const checked = this.#arguments.batch(operations, options)
-    return { revision: checked === null ? 0 : (await this.#backend.transact(checked, options)).revision }
+    const checked = this.calls.arguments.batch(operations, options)
+    return { revision: checked === null ? 0 : (await this.backend.transact(checked, options)).revision }
   }
 
   lease(options: LeaseOptions): Lease {
-    const { context, changeLease } = this.#backend
+    const { context, changeLease } = this.backend
     return new LeaseHandle(options, { runtime: context.heartbeatClock(), owner: context, send: changeLease })
   }
 
@@ -176,11 +172,11 @@ export class KvStore implements Store {
     value: ValueSource,
     options?: FenceOptions & LifetimeOptions,
   ): Promise<KeyValue & { readonly created: boolean }> {
-    return getOrPut(this.#conveniences, key, value, options)
+    return getOrPut(this.calls, key, value, options)
   }
 
   update(key: KeyLike, change: Updater, options?: UpdateOptions): Promise<KeyValue | undefined> {
-    return update(this.#conveniences, key, change, options)
+    return update(this.calls, key, change, options)
   }
 
   updateMany(
@@ -188,15 +184,15 @@ export class KvStore implements Store {
     change: ManyUpdater,
     options?: UpdateOptions,
   ): Promise<(KeyValue | undefined)[]> {
-    return updateMany(this.#conveniences, keys, change, options)
+    return updateMany(this.calls, keys, change, options)
   }
 
   touch(key: KeyLike, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
-    return touch(this.#conveniences, key, options)
+    return touch(this.calls, key, options)
   }
 
   transaction<Result>(run: TransactionFunction<Result>, options?: TransactionOptions): Promise<Result> {
-    return runCountedTransaction(this.#backend, run, options)
+    return runCountedTransaction(this.backend, run, options)
   }
 
   clear(options: ClearOptions): Promise<number> {
@@ -211,8 +207,23 @@ export class KvStore implements Store {
   }
 
   whyWaiting(): string | undefined {
-    return this.#backend.whyWaiting()
+    return this.backend.whyWaiting()
   }
 }
 
 publicMethods(KvStore.prototype, { subject: 'store' })
+
+/** Invalid options are reported by the iteration, not by this call. */
+function entriesOf(
+  backend: StoreBackend,
+  rawOptions: ScanOptions | undefined,
+  keysOnly?: true,
+): AsyncIterable<KeyValue> {
+  let options: ScanOptions
+  try {
+    options = checkOptions(kvShapes.scan, rawOptions)
+  } catch (error) {
+    return throwOnIteration(error)
+  }
+  return backend.scan(copyScanOptions(options, keysOnly))
+}

@@ -3,6 +3,7 @@ import { inspect } from 'node:util'
 import { expect } from 'chai'
 import { createLocks, type Store } from '../../src/index.js'
 import { QuorateLevel } from '../../src/level/index.js'
+import { fromKv, toArray } from '../../src/mapreduce/index.js'
 import { Queue } from '../../src/queue/index.js'
 import { History, openMemory, recordHistory } from '../../src/testing/index.js'
 import { failureOf } from '../support/conditions.js'
@@ -30,6 +31,7 @@ describe('a feature on a store', () => {
   }
   const starts: Record<string, Start> = {
     'a job on a proxy': (kv, work) => job(new Queue(observed(kv), 'mails'), work),
+    'a job on a proxy that passes itself as `this`': (kv, work) => job(new Queue(new Proxy(kv, {}), 'mails'), work),
     'a job of a second installation': async (kv, work) => job(new (await bundled('queue')).Queue(kv, 'mails'), work),
     "a lock's function on a proxy": (kv, work) => createLocks(observed(kv)).lock('report').run(work),
     "a lock's function of a second installation": async (kv, work) =>
@@ -67,12 +69,23 @@ describe('a feature on a store', () => {
     expect(calls).to.include('watch')
   })
 
+  it('takes a view of a proxy for a view of the store', async () => {
+    await using store = await openMemory()
+    const orders = new Proxy(store.kv, {}).view<number>('orders/')
+    await store.kv.transaction((tx) => tx.view(orders).put('1', 7))
+    const totals = await store.totals(orders, 'cents', (cents) => ['all', { cents }])
+    expect(await totals.get('all')).to.deep.equal({ cents: 7 })
+    await using snapshot = await store.kv.snapshot()
+    expect(await snapshot.view(orders).count()).to.equal(1)
+    const job = store.mapReduce({ job: 'sort', input: fromKv(orders), output: toArray(), engine: 'inline' })
+    expect((await job.result()).output.pairs).to.have.length(1)
+  })
+
   const methods = ['get', 'put', 'scan', 'txn', 'delete', 'watch', 'lease', 'view', 'transaction'] as const
   const listed = (kv: Store) => Object.fromEntries(methods.map((name) => [name, kv[name].bind(kv)]))
   const parts: Record<string, (kv: Store) => unknown> = {
     'a wrapper that lists methods': listed,
     'a copy': (kv) => ({ ...kv, ...listed(kv) }),
-    'a proxy that passes itself as `this`': (kv) => new Proxy(kv, {}),
     'a store of another release': (kv) => ({ ...listed(kv), context: { ...kv.context, release: '0.4.0' } }),
   }
   for (const [name, partOf] of Object.entries(parts))

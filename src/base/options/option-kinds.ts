@@ -117,24 +117,13 @@ export const store: Kind = {
 }
 /** For a feature that needs more than the public calls. A wrapper that lists methods would lose the rest in silence. */
 export const wholeStore: Kind = {
-  expected: `the \`kv\` of a store of quorate ${release}, such as \`store.kv\`, or a proxy that forwards every property and binds the methods to it`,
-  accepts: (value) => store.accepts(value) && releaseOf(value) === release,
+  expected: `the \`kv\` of a store of quorate ${release}, such as \`store.kv\`, or a proxy that forwards every property to it`,
+  accepts: (value) => store.accepts(value) && (value as { context?: { release: string } }).context?.release === release,
 }
 /** A recorded history has a store's context, but only the calls of `KV`. */
 export const fullStore: Kind = {
   ...wholeStore,
   accepts: (value) => wholeStore.accepts(value) && hasMethods(value, 'view', 'transaction'),
-}
-
-function releaseOf(value: unknown): string | undefined {
-  const kv = value as { readonly context?: { readonly release: string }; whyWaiting?(): unknown }
-  try {
-    // Every method throws if a proxy passes itself as `this`. This one has no effect.
-    kv.whyWaiting?.()
-    return kv.context?.release
-  } catch {
-    return undefined
-  }
 }
 
 export const codec: Kind = {

@@ -5,6 +5,7 @@ import { describe } from '../../base/options/messages.js'
 import { checkCompletePart, type ShapeOf, takeOptions, withDefaults } from '../../base/options/options.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
+import type { KV } from '../../kv/kv.js'
 import { checkBuiltInParams } from './built-in-jobs.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
@@ -259,7 +260,7 @@ export function checkJobId(name: string, id: unknown): void {
 }
 
 /** Rejects a job that would read the keys that it writes, or whose views belong to another store. */
-export function checkKeys({ input, output }: CheckedOptions, kv: object): void {
+export function checkKeys({ input, output }: CheckedOptions, kv: KV): void {
   const sources = sourcesOf(input)
   if ('prefix' in output && sources.some((source) => overlap(source, sourceOf({ prefix: output.prefix }))))
     throw new InvalidArgumentError(
@@ -267,7 +268,7 @@ export function checkKeys({ input, output }: CheckedOptions, kv: object): void {
       'CYCLIC_INPUT',
     )
   const stores = [...sources.map(({ store }) => store), output.kind === 'view' ? output.declaration?.kv : undefined]
-  if (stores.some((store = kv) => store !== kv))
+  if (stores.some((store) => store !== undefined && (store as KV).context !== kv.context))
     throw new InvalidArgumentError(
       'A view belongs to another store: create it from the `kv` of the node that starts the job',
     )

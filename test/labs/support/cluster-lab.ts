@@ -278,7 +278,7 @@ export function inProcess<Part extends object>(process: SimulatedProcess, part: 
       const method = target[name as keyof Part] as ((...parameters: unknown[]) => unknown) | undefined
       if (typeof method !== 'function') return method
       // These methods return synchronously, and their results run on the timers of the node's process.
-      if (name === 'lease' || name === 'watch' || name === 'scan' || name === 'whyWaiting') return method.bind(target)
+      if (name === 'lease' || name === 'watch' || name === 'scan') return method.bind(target)
       return (...parameters: unknown[]) => call(async () => method.apply(target, parameters))
     },
   })

@@ -9,6 +9,7 @@ import { InvalidArgumentError, type QuorateError } from '../../../src/base/error
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { checkJob, checkKeys } from '../../../src/mapreduce/api/job-options.js'
 import { toKv } from '../../../src/mapreduce/api/output.js'
+import { noStore } from '../../../src/mapreduce/api/runner-context.js'
 import { fromKv, sourceOf } from '../../../src/mapreduce/api/store-input.js'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { fromFiles } from '../../../src/mapreduce/index.js'
@@ -78,7 +79,7 @@ function slowItems<Item>(make: (item: number) => Item): { items: Item[]; ticksBe
 }
 
 const rejectCyclicKeys = (input: string, output: string) =>
-  checkKeys(checkJob({ job: 'sort', input: fromKv({ prefix: input }), output: toKv({ prefix: output }) }), {})
+  checkKeys(checkJob({ job: 'sort', input: fromKv({ prefix: input }), output: toKv({ prefix: output }) }), noStore)
 
 describe('planning a large input', () => {
   it('yields to the event loop', async () => {
