@@ -1,7 +1,7 @@
 /** Tests how much a scan of an index fetches, when it does so, and what it makes of an outdated cached catalog. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import type { ScanOptions, Store } from '../../../src/index.js'
+import type { ScanOptions } from '../../../src/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { collect, failureOf, keysOf, outcomeOf, useStores } from './support.js'
 
@@ -11,18 +11,18 @@ const settle = () => new Promise((resolve) => setImmediate(resolve))
 /** Returns an index of `count` values, the number of values in each of its reads, and the limits of its scans. */
 async function indexOf(count: number, bytesOf = (_at: number) => 0) {
   const kv = new ModelKV({ runtime: systemRuntime })
-  const view = (kv as Store).view('v/', 'text').withIndex('head', (text) => text.slice(0, 4))
+  const view = kv.view('v/', 'text').withIndex('head', (text) => text.slice(0, 4))
   await view.buildIndexes()
   for (let at = 0; at < count; at += 100)
     await view.transaction((tx) => {
       for (let each = at; each < at + 100; each++) tx.put(keyOf(each), keyOf(each).padEnd(bytesOf(each)))
     })
-  const [getMany, scan] = [kv.getMany.bind(kv), kv.scan.bind(kv)]
+  const [read, scan] = [kv.backend.readTogether.bind(kv.backend), kv.scan.bind(kv)]
   const state = { kv, index: view.indexes.head, reads: [] as number[], limits: [] as unknown[], maxReads: 1000 }
-  kv.getMany = async (keys, options) => {
+  kv.backend.readTogether = async (keys, options) => {
     // The catalog is one of the keys.
     if (state.reads.push(keys.length - 1) > state.maxReads) throw new Error('A failed read')
-    return getMany(keys, options)
+    return read(keys, options)
   }
   kv.scan = (options?: ScanOptions) => {
     state.limits.push(options?.limit)

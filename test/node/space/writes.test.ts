@@ -182,7 +182,7 @@ describe('a cluster whose disks are full', () => {
       let runs = 0
       const handler = async () => {
         runs++
-        for (const id of members) free.set(id, Math.max(0, free.get(id)! - 0.2))
+        for (const id of members) free.set(id, Math.max(0, Math.round(10 * free.get(id)! - 2) / 10))
         await runtime.sleep(200)
         throw new Error('broken')
       }
