@@ -62,11 +62,14 @@ export class ModelBackend implements StoreBackend {
     const { runtime, store } = options
     this.#options = options
     const heartbeats = new Heartbeats(runtime)
-    const stopListening = store.onChange(() => heartbeats.onChange())
-    this.#closing.signal.addEventListener('abort', () => {
-      stopListening()
-      heartbeats.setConnected(false)
-    })
+    // Only a manual clock sleeps. The listener would keep any other client alive until it is closed.
+    if (runtime.isManual) {
+      const stopListening = store.onChange(() => heartbeats.onChange())
+      this.#closing.signal.addEventListener('abort', () => {
+        stopListening()
+        heartbeats.setConnected(false)
+      })
+    }
     this.context = createContext(options, this.#closing.signal, heartbeats.newClock)
     this.store = store
     this.shards = options.shards

@@ -14,21 +14,22 @@ const entries = Object.entries(manifest.exports)
   .filter(([name]) => name !== './package.json')
   .map(([name, { default: path }]) => ({ name, path: root + path.replace(/^\.\//, '').replace(/\.js$/, '.d.ts') }))
 
-/** A transport's entry point has no export list, and a store in memory runs jobs with the types of `./mapreduce`. */
-const sharedBy = (name: string) => (name.startsWith('./transport/') ? '.' : name === './testing' ? './mapreduce' : '')
+/** A transport's entry point has no export list, and a store in memory is a `Quorate` that runs jobs. */
+const sharedBy = (name: string) =>
+  name.startsWith('./transport/') ? ['.'] : name === './testing' ? ['.', './mapreduce'] : []
 
 /** These types are private to the files that declare them. `Facade` is a base class, whose public name is `Quorate`. */
 const unexported = ['DatabaseName', 'Facade']
 
 /** Returns the names of the types that a module's exports mention, but that neither it nor `shared` exports. */
-function missingTypes(program: ts.Program, path: string, shared?: string): string[] {
+function missingTypes(program: ts.Program, path: string, shared: readonly string[]): string[] {
   const checker = program.getTypeChecker()
   const resolve = (symbol: ts.Symbol): ts.Symbol =>
     symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol
   const exportsOf = (module: string): ts.Symbol[] =>
     checker.getExportsOfModule(checker.getSymbolAtLocation(program.getSourceFile(module)!)!).map(resolve)
   const own = exportsOf(path)
-  const named = new Set([...own, ...(shared === undefined ? [] : exportsOf(shared))])
+  const named = new Set([...own, ...shared.flatMap(exportsOf)])
   const missing = new Set<string>()
   const visit = (node: ts.Node): void => {
     if (ts.getJSDocTags(node).some(({ tagName }) => tagName.text === 'internal')) return
@@ -62,9 +63,8 @@ describe('the types of the package', () => {
   )
   for (const { name, path } of entries) {
     it(`can be imported by name from ${name}`, () => {
-      expect(missingTypes(program, path, entries.find((entry) => entry.name === sharedBy(name))?.path)).to.deep.equal(
-        [],
-      )
+      const shared = entries.filter((entry) => sharedBy(name).includes(entry.name)).map((entry) => entry.path)
+      expect(missingTypes(program, path, shared)).to.deep.equal([])
     })
   }
 })

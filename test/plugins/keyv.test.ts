@@ -207,7 +207,7 @@ describe('KeyvStore', () => {
   })
 
   it('rejects invalid arguments', async () => {
-    expect(() => new KeyvStore({} as never)).to.throw(/`kv`.*node\.kv/)
+    expect(() => new KeyvStore({} as never)).to.throw(/`kv`.*store\.kv/)
     for (const call of [unprefixed(adapter(), 'pages').set(7 as never, 1), adapter().getMany('a' as never)].map(
       failureOf,
     ))

@@ -46,12 +46,20 @@ describe('leader co-location', () => {
         const haveLeaders = () => !leaders().includes(undefined)
         const areTogether = () => haveLeaders() && new Set(leaders()).size === 1
         // Only elections can separate the leaders, because the result of a transfer would be respected.
-        while (areTogether()) {
-          cluster.network.isolate(cluster.leaderOf(1)!)
+        const depose = async (leader: string) => {
+          cluster.network.isolate(leader)
           await runtime.sleep(3000)
           cluster.network.heal()
           await runtime.sleep(1000)
           await cluster.until(haveLeaders, 100)
+        }
+        for (let round = 0; areTogether(); round++) {
+          await depose(cluster.leaderOf(1)!)
+          if (!areTogether()) break
+          // Groups that lose their leader at the same time tend to elect the same one, so now only one loses it.
+          const other = [...'abc'].filter((id) => id !== cluster.leaderOf(1))[(round >> 1) % 2]!
+          await cluster.node('a').cluster.transfer(2, other)
+          await depose(other)
         }
         const { kv } = await cluster.openClient()
         const write = async (durationMs: number) => {
